@@ -4,6 +4,7 @@
 //! is touched. Nothing behind this file sees an argument.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -112,6 +113,8 @@ pub(crate) struct HostConfig {
     pub(crate) bridge: String,
     pub(crate) tap: String,
     pub(crate) vxlan: String,
+    /// Data-plane threads in each direction.
+    pub(crate) threads: NonZeroUsize,
     pub(crate) socket: PathBuf,
     pub(crate) status_addr: Option<SocketAddr>,
 }
@@ -194,6 +197,7 @@ impl Config {
     /// [`ConfigError`], naming the flag.
     pub(crate) fn new(args: &LaunchArgs, socket: &Path, run: Run) -> Result<Self, ConfigError> {
         let nickname = args.identity.nickname.clone().unwrap_or_else(host_name);
+        let threads = args.host.threads.and_then(NonZeroUsize::new);
         Ok(Self {
             name: args.identity.name.unwrap_or(run.own),
             nickname: Nickname::new(trimmed(&nickname)),
@@ -208,6 +212,7 @@ impl Config {
                 bridge: args.host.bridge.as_str().to_owned(),
                 tap: args.host.tap.as_str().to_owned(),
                 vxlan: args.host.vxlan.as_str().to_owned(),
+                threads: threads.unwrap_or_else(weft_dataplane::default_threads),
                 socket: socket.to_owned(),
                 status_addr: args.host.status_addr.0.map(|at| at.0),
             },

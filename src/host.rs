@@ -5,6 +5,7 @@
 //! router continues without the failed part where that still makes sense.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -117,7 +118,8 @@ impl Host {
             overlaps,
             is_gateway: false,
         };
-        let tap = host.bring_up(&links, &bridge::note(&links.bridge)).await?;
+        let note = bridge::note(&links.bridge);
+        let tap = host.bring_up(&links, &note, config.host.threads).await?;
         host.filter.add(&links.bridge);
         if pools.iter().any(|pool| pool.addr().is_ipv6()) {
             host.filter.expect_ipv6();
@@ -179,7 +181,12 @@ impl Host {
 
     /// Makes a network's links, or brings those that are there into the state they should be in, and has them
     /// looked after from then on.
-    async fn bring_up(&self, links: &Links, note: &str) -> anyhow::Result<Tap> {
+    async fn bring_up(
+        &self,
+        links: &Links,
+        note: &str,
+        queues: NonZeroUsize,
+    ) -> anyhow::Result<Tap> {
         let config = BridgeConfig {
             name: links.bridge.clone(),
             mac: self.mac,
@@ -189,7 +196,7 @@ impl Host {
         bridge::ensure_bridge(&self.netlink, &config).await?;
         self.netlink.set_note(&links.bridge, note).await?;
         let busy = |error: &_| matches!(error, TapError::Busy(_));
-        let tap = retry_while_busy(busy, || Tap::attach(&links.tap)).await?;
+        let tap = retry_while_busy(busy, || Tap::with_queues(&links.tap, queues)).await?;
         self.netlink.set_note(&links.tap, note).await?;
         bridge::enslave_tap(&self.netlink, &links.tap, &links.bridge).await?;
         let switch = NetworkLinks {

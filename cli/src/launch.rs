@@ -308,6 +308,12 @@ pub struct HostArgs {
         default_value = "weft-vx"
     )]
     pub vxlan: Ifname,
+    /// Threads that carry frames, in each direction [default: one for every four processors, at most 4]
+    ///
+    /// Outgoing frames are spread over them by flow, incoming ones by the host that they come from.
+    #[arg(long, env = "WEFT_THREADS", value_name = "N",
+          value_parser = number::<usize>("number of threads", &[], 1..=16))]
+    pub threads: Option<usize>,
     /// Directory of what survives a restart
     #[arg(long, env = "WEFT_STATE_DIR", value_name = "DIR", default_value = DEFAULT_STATE_DIR)]
     pub state_dir: PathBuf,

@@ -5,7 +5,6 @@
 //! go with them sends them first. So datagrams leave in the order they came, to whomever.
 
 use std::sync::Arc;
-
 use std::sync::atomic::Ordering;
 
 use weft_net::datagrams::{MAX_TRAIN, MAX_TRAIN_BYTES, send_train};
@@ -232,19 +231,14 @@ impl Batch {
 #[cfg(test)]
 pub(super) mod tests {
     use std::net::{Ipv4Addr, UdpSocket};
-    use std::sync::atomic::{AtomicU32, Ordering};
     use std::time::{Duration, Instant};
 
-    use arc_swap::ArcSwap;
-    use dashmap::DashSet;
     use tokio::sync::mpsc;
     use weft_net::Netlink;
     use weft_net::netns::{NetNs, run_in};
     use weft_net::tap::Tap;
-    use weft_net::taps::Waker;
     use weft_net::udp::bind_udp;
     use weft_router::ConnId;
-    use weft_router::frames::flood::FloodNumber;
     use weft_router::macs::table::Location;
     use weft_router::session::SendSession;
     use weft_wire::control::Suite;
@@ -252,7 +246,7 @@ pub(super) mod tests {
     use weft_wire::{MacAddr, Network, PeerName};
 
     use super::*;
-    use crate::{Activity, Counters, Forwarding, Sighting, Sources};
+    use crate::{Activity, Forwarding, Sighting};
 
     /// Nobody answers who has the neighbour's address, so what is sent there stays in the socket's buffer.
     #[test]
@@ -327,18 +321,8 @@ pub(super) mod tests {
         let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
         let first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
         let (reports, reported) = mpsc::channel(10);
-        let shared = Shared {
-            socket,
-            tap: Tap::attach("weft-tap").unwrap(),
-            waker: Waker::new().unwrap(),
-            forwarding: ArcSwap::from_pointee(first),
-            sources: Sources::default(),
-            counters: Counters::default(),
-            floods: FloodNumber::starting_at(0),
-            splits: AtomicU32::new(0),
-            reports,
-            news: DashSet::new(),
-        };
+        let tap = Tap::attach("weft-tap").unwrap();
+        let shared = Shared::new(tap, socket, first, 0, reports).unwrap();
         (shared, reported)
     }
 

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use weft_net::priority;
-use weft_net::tap::{HEADER_LEN, Tap, is_gone};
+use weft_net::tap::{HEADER_LEN, Queue, Tap, is_gone};
 use weft_net::taps::Taps;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::fragment::Split;
@@ -57,8 +57,11 @@ struct Loop<'a> {
     without_tap: bool,
 }
 
-/// Serves the default network.
-pub(super) fn run(shared: &Shared) {
+/// Serves the queue with this number of the default network's TAP.
+pub(super) fn run(shared: &Shared, number: usize) {
+    let Some(queue) = shared.tap.queues().get(number) else {
+        return;
+    };
     let mut buffer = vec![0; BUFFER];
     let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
     let mut this = Loop::new(shared);
@@ -66,15 +69,16 @@ pub(super) fn run(shared: &Shared) {
     loop {
         let read = match this.bulk {
             true => polling.wait(|wait| match wait {
-                true => shared.tap.recv(room(&mut buffer)).map(Some),
-                false => shared.tap.recv_now(room(&mut buffer)),
+                true => queue.recv(room(&mut buffer)).map(Some),
+                false => queue.recv_now(room(&mut buffer)),
             }),
-            false => shared.tap.recv(room(&mut buffer)).map(Some),
+            false => queue.recv(room(&mut buffer)).map(Some),
         };
         let from = (Network::DEFAULT, &shared.tap);
-        match this.burst(from, read, &mut buffer, &mut forwarding) {
+        match this.burst(from, queue, read, &mut buffer, &mut forwarding) {
             Ok(()) => {}
-            Err(error) if is_gone(&error) => {
+            // One thread attaches again for all.
+            Err(error) if is_gone(&error) && number == 0 => {
                 thread::sleep(REATTACH_DELAY);
                 this.attach_again(from);
             }
@@ -196,8 +200,9 @@ impl<'a> Loop<'a> {
         loop {
             let woken = taps.wait(until);
             for (_, from) in taps.ready().zip(networks).filter(|(ready, _)| *ready) {
-                let read = from.1.recv_now(room(buffer));
-                if let Err(error) = self.burst(*from, read, buffer, forwarding) {
+                let queue = from.1.queue();
+                let read = queue.recv_now(room(buffer));
+                if let Err(error) = self.burst(*from, queue, read, buffer, forwarding) {
                     return Ended::Failed(from.0, error);
                 }
             }
@@ -214,6 +219,7 @@ impl<'a> Loop<'a> {
     fn burst(
         &mut self,
         from: (Network, &Tap),
+        queue: &Queue,
         mut read: io::Result<Option<usize>>,
         buffer: &mut [u8],
         forwarding: &mut Snapshot<'_>,
@@ -230,7 +236,7 @@ impl<'a> Loop<'a> {
             if reads == MAX_READS {
                 break;
             }
-            read = from.1.recv_now(room(buffer));
+            read = queue.recv_now(room(buffer));
         }
         self.batch.flush(self.shared);
         self.bulk = long > 0 || reads > 1;

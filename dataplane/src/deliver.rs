@@ -1,12 +1,11 @@
 //! What becomes of an opened message: its frame is passed on to other peers, delivered to the TAP coalesced with others
 //! of its flow, or both.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
 use weft_net::tap::Tap;
 use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::flood::DuplicateFilter;
 use weft_router::frames::offload::{
     Coalesced, Coalescer, Partial, Segmenter, checksum_place, super_frame_header,
 };
@@ -25,7 +24,6 @@ const MAX_RECEIVES: u32 = 64;
 /// What waits on the way out.
 pub(super) struct Delivery<'a> {
     shared: &'a Shared,
-    seen: DuplicateFilter,
     /// Frames for other peers.
     relay: Batch,
     /// Frames for the TAP of `network`.
@@ -39,7 +37,6 @@ impl<'a> Delivery<'a> {
     pub(super) fn new(shared: &'a Shared) -> Self {
         Self {
             shared,
-            seen: DuplicateFilter::default(),
             relay: Batch::new(),
             merge: Coalescer::new(shared.tap.cuts_udp()),
             network: Network::DEFAULT,
@@ -165,7 +162,15 @@ impl<'a> Delivery<'a> {
     ) -> Result<(), DropReason> {
         let frame = Frame::new_checked(bytes).map_err(|_| DropReason::MalformedFrame)?;
         let (view, now) = (forwarding.view(), Instant::now());
-        match switch::decide_flood(&header, &frame, &view, &mut self.seen, now) {
+        let decision = {
+            let mut seen = self
+                .shared
+                .seen
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            switch::decide_flood(&header, &frame, &view, &mut seen, now)
+        };
+        match decision {
             Flooded::Drop(reason) => return Err(reason),
             Flooded::Deliver => {}
             Flooded::DeliverAndPassOn => self.pass_on(header, bytes, from, forwarding),

@@ -1,18 +1,19 @@
-//! The two loops that frames go through, each on a plain OS thread.
+//! The two loops that frames go through, on plain OS threads.
 //!
 //! ```text
-//!  bridge ─ TAP ─▶ capture ─ decide ─ cut ─ seal ─▶ UDP       (thread "weft-capture")
+//!  bridge ─ TAP ─▶ capture ─ decide ─ cut ─ seal ─▶ UDP       (threads "weft-capture")
 //!  further TAPs ─▶ the same, one thread for all             (thread "weft-networks")
-//!  bridge ◀─ TAP ─ inject ◀─ merge ◀─ decide ◀─ open ◀─ UDP   (thread "weft-receive", relays too)
+//!  bridge ◀─ TAP ─ inject ◀─ merge ◀─ decide ◀─ open ◀─ UDP   (threads "weft-receive", relay too)
 //! ```
 //!
 //! The control side owns all state. What the loops need of it they read from an immutable
 //! [`Forwarding`] snapshot, which the control side replaces when something changes; what they notice
 //! (a new MAC, a heartbeat, a key worn out) they report through a bounded queue that is never waited
-//! for. So no frame allocates, locks or awaits, and a slow control side costs nothing but a report.
+//! for. So no frame allocates or waits for the control side, and a slow control side costs nothing but a report.
 //!
-//! The default network's TAP is read by a thread that waits in the read itself, which is the fastest way there
-//! is; those of all other networks by one that waits for any of them.
+//! Each queue of the default network's TAP is read by a thread that waits in the read itself, which is the fastest way
+//! there is; the TAPs of all other networks by one that waits for any of them. There are as many sockets as queues, each
+//! with a thread. The kernel spreads flows over the queues and neighbours over the sockets, so each flow stays in order.
 //!
 //! Both work in bulk: a super-frame is decided on once and leaves as a train of datagrams in one system call;
 //! what arrives together goes to the TAP together. While short frames come one by one, each goes on before the
@@ -31,16 +32,17 @@ mod incoming;
 mod polling;
 mod priority_boost;
 mod receive;
+mod receivers;
 mod sources;
 #[cfg(test)]
 mod tests;
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::num::NonZeroUsize;
 use std::process;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::mpsc as thread_mpsc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -50,29 +52,29 @@ use tokio::sync::mpsc;
 use weft_net::datagrams::send_from;
 use weft_net::tap::Tap;
 use weft_net::taps::Waker;
-use weft_net::udp::is_too_long;
+use weft_net::udp::{bind_beside, is_too_long};
 use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::flood::FloodNumber;
+use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
 use weft_router::macs::table::Location;
-use weft_router::session::{RecvSession, SendSession};
+use weft_router::session::SendSession;
 use weft_wire::message::{HEARTBEAT_LEN, Heartbeat, PROBE_LEN, Probe};
 use weft_wire::packet::{HEADER_LEN, OVERHEAD, ReceiverIndex, TAG_LEN};
-use weft_wire::{MacAddr, Network, PeerName};
+use weft_wire::{MacAddr, Network};
 
 pub use activity::{Activity, GotResponse};
 pub use forwarding::{ByPeer, Egress, Forwarding, PeerRoute, Taps};
+pub use incoming::Receiver;
+use receivers::Receivers;
 use sources::Sources;
 
 /// Reports that may wait for the control side; more are not made (a MAC is reported again with its
 /// next frame, a heartbeat again by its sender).
 const MAX_REPORTS: usize = 1024;
-/// Session changes that may wait for the receiving loop.
-const MAX_COMMANDS: usize = 4096;
 /// The exit code when a loop has failed, as of any panic.
 const FAILED: i32 = 101;
-/// How long a command waits at the most for the receiving loop.
-const COMMAND_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a receive thread sleeps at the most. It holds on to retired keys until it wakes.
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A frame shorter than this that arrives alone, after another one that did, is probably a request or a reply. It is
 /// forwarded before checking for more frames, since that check is a system call.
 const SHORT: usize = 1024;
@@ -125,46 +127,27 @@ pub struct Sighting {
     pub at: Location,
 }
 
-/// What the control side tells the receiving loop about sessions.
-pub enum Command {
-    /// Takes datagrams with this number.
-    Install(ReceiverIndex, Receiver),
-    /// Takes them no more.
-    Retire(ReceiverIndex),
-    /// Takes none of this connection any more.
-    Uninstall(ConnId),
-}
-
-/// One session we receive on.
-pub struct Receiver {
-    /// Its connection.
-    pub conn: ConnId,
-    /// Who sends on it.
-    pub peer: PeerName,
-    /// What opens the datagrams.
-    pub session: RecvSession,
-    /// Whether the connection is used, and lives.
-    pub activity: Arc<Activity>,
-}
-
 /// The running loops and the way to them.
 pub struct DataPlane {
     shared: Arc<Shared>,
-    commands: thread_mpsc::SyncSender<Command>,
 }
 
 /// What both loops and the control side see.
 struct Shared {
+    /// What all threads send by.
     socket: UdpSocket,
     /// The default network's.
     tap: Tap,
     /// Ends the wait for the other networks' TAPs, when there are others.
     waker: Waker,
     forwarding: ArcSwap<Forwarding>,
+    receivers: Receivers,
     sources: Sources,
     counters: Counters,
     /// Numbers the frames we flood, in whatever network.
     floods: FloodNumber,
+    /// The flooded frames that came, from whichever neighbour.
+    seen: Mutex<DuplicateFilter>,
     /// Numbers frames that go in pieces; no neighbour sees one twice while it matters.
     splits: AtomicU32,
     reports: mpsc::Sender<Report>,
@@ -236,8 +219,16 @@ fn add(counter: &AtomicU64, n: usize) {
     counter.fetch_add(n as u64, Ordering::Relaxed);
 }
 
+/// How many threads should work in each direction on this host: one for every four processors, which leaves most to
+/// the containers, and at most four, which is as many packets in pieces as a neighbour joins at a time.
+pub fn default_threads() -> NonZeroUsize {
+    let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    NonZeroUsize::new((processors / 4).min(4)).unwrap_or(NonZeroUsize::MIN)
+}
+
 impl DataPlane {
-    /// Starts the loops on the default network's TAP and a bound UDP socket.
+    /// Starts the loops on the default network's TAP and a bound UDP socket: a capture thread and a receive thread for
+    /// each of the TAP's queues.
     ///
     /// # Errors
     /// A thread cannot be started, or there are no descriptors left.
@@ -247,28 +238,21 @@ impl DataPlane {
         first: Forwarding,
         flood_start: u32,
     ) -> io::Result<(Self, mpsc::Receiver<Report>)> {
-        socket.set_read_timeout(Some(COMMAND_INTERVAL))?;
         let (reports, reported) = mpsc::channel(MAX_REPORTS);
-        let (commands, commanded) = thread_mpsc::sync_channel(MAX_COMMANDS);
-        let shared = Arc::new(Shared {
-            socket,
-            tap,
-            waker: Waker::new()?,
-            forwarding: ArcSwap::from_pointee(first),
-            sources: Sources::default(),
-            counters: Counters::default(),
-            floods: FloodNumber::starting_at(flood_start),
-            splits: AtomicU32::new(0),
-            reports,
-            news: DashSet::new(),
-        });
-        let capture = shared.clone();
-        start("weft-capture", move || capture::run(&capture))?;
+        let shared = Arc::new(Shared::new(tap, socket, first, flood_start, reports)?);
+        for queue in 0..shared.tap.queues().len() {
+            let socket = match queue {
+                0 => shared.socket.try_clone()?,
+                _ => bind_beside(&shared.socket)?,
+            };
+            socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
+            let (capture, receive) = (shared.clone(), shared.clone());
+            start("weft-capture", move || capture::run(&capture, queue))?;
+            start("weft-receive", move || receive::run(&receive, &socket))?;
+        }
         let networks = shared.clone();
         start("weft-networks", move || capture::run_further(&networks))?;
-        let receive = shared.clone();
-        start("weft-receive", move || receive::run(&receive, &commanded))?;
-        Ok((Self { shared, commands }, reported))
+        Ok((Self { shared }, reported))
     }
 
     /// Replaces what the loops forward by.
@@ -280,14 +264,19 @@ impl DataPlane {
         }
     }
 
-    /// Changes the sessions we receive on.
-    pub fn command(&self, command: Command) {
-        if self.commands.try_send(command).is_err() {
-            // The loop has stopped taking commands, so it has stopped receiving too.
-            tracing::error!(
-                "the receiving loop does not take commands; the router must be restarted"
-            );
-        }
+    /// Accepts datagrams with this receiver index.
+    pub fn install(&self, index: ReceiverIndex, receiver: Receiver) {
+        self.shared.receivers.insert(index, receiver);
+    }
+
+    /// Accepts them no more.
+    pub fn retire(&self, index: ReceiverIndex) {
+        self.shared.receivers.remove(|other, _| other == index);
+    }
+
+    /// Accepts no more datagrams of this connection.
+    pub fn uninstall(&self, conn: ConnId) {
+        self.shared.receivers.remove(|_, other| other == conn);
     }
 
     /// A sighting was dealt with: should the MAC be news again, it is reported again.
@@ -318,6 +307,29 @@ impl DataPlane {
 }
 
 impl Shared {
+    fn new(
+        tap: Tap,
+        socket: UdpSocket,
+        first: Forwarding,
+        flood_start: u32,
+        reports: mpsc::Sender<Report>,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            socket,
+            tap,
+            waker: Waker::new()?,
+            forwarding: ArcSwap::from_pointee(first),
+            receivers: Receivers::default(),
+            sources: Sources::default(),
+            counters: Counters::default(),
+            floods: FloodNumber::starting_at(flood_start),
+            seen: Mutex::default(),
+            splits: AtomicU32::new(0),
+            reports,
+            news: DashSet::new(),
+        })
+    }
+
     /// Sends a message that is no longer than a heartbeat, without waiting.
     fn send_short(&self, session: &SendSession, to: SocketAddr, message: &[u8]) {
         let mut room = [0; HEARTBEAT_LEN + OVERHEAD];

@@ -3,26 +3,23 @@
 //! While frames wait to be coalesced, the socket is read without blocking; once it is empty, or after
 //! some 60 reads, they are delivered. So coalescing adds hardly any delay. Short frames that arrive one by one are delivered before the next read.
 
-use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
-use std::sync::mpsc::Receiver as Commands;
+use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-use foldhash::fast::RandomState;
 use weft_net::datagrams::{Inbox, Received as Train};
 use weft_net::priority;
 use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::fragment::Reassembly;
 use weft_wire::PeerName;
-use weft_wire::message::{FragmentHeader, Heartbeat, LOSS_MESSAGE, Message, Probe};
-use weft_wire::packet::{Header, PieceHeader, ReceiverIndex};
+use weft_wire::message::{Heartbeat, LOSS_MESSAGE, Message, Probe};
+use weft_wire::packet::{Header, PieceHeader};
 
 use super::deliver::Delivery;
 use super::forwarding::{Forwarding, Snapshot};
 use super::incoming::Incoming;
 use super::polling::Polling;
-use super::{Command, Report, SHORT, Shared, add};
+use super::receivers::{Lookup, Table};
+use super::{Report, SHORT, Shared, add};
 
 /// How often it is looked for pieces that wait in vain.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -30,27 +27,22 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 /// What this loop alone owns.
 struct Loop<'a> {
     shared: &'a Shared,
-    commands: &'a Commands<Command>,
-    receivers: HashMap<ReceiverIndex, Incoming, RandomState>,
-    /// What has come of messages in pieces, of neighbours that have ever sent any.
-    pieces: HashMap<ConnId, Reassembly>,
     /// When it is looked next for pieces that wait in vain.
     expires: Instant,
     delivery: Delivery<'a>,
 }
 
-pub(super) fn run(shared: &Shared, commands: &Commands<Command>) {
+/// Serves one of the sockets.
+pub(super) fn run(shared: &Shared, socket: &UdpSocket) {
     // Not the capturing loop: what a sender gets written before it is stopped goes in one train.
     if let Err(error) = priority::raise_highest() {
         tracing::debug!(%error, "the receive thread runs at normal priority");
     }
     let mut inbox = Inbox::default();
     let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
+    let mut receivers = shared.receivers.follow();
     let mut this = Loop {
         shared,
-        commands,
-        receivers: HashMap::default(),
-        pieces: HashMap::new(),
         expires: Instant::now(),
         delivery: Delivery::new(shared),
     };
@@ -61,23 +53,22 @@ pub(super) fn run(shared: &Shared, commands: &Commands<Command>) {
         let waits = !this.delivery.is_waiting();
         let received = match waits {
             true => polling.wait(|wait| {
-                inbox.receive(&shared.socket, wait)?;
+                inbox.receive(socket, wait)?;
                 Ok((inbox.trains().len() > 0).then_some(()))
             }),
-            false => inbox.receive(&shared.socket, false).map(Some),
+            false => inbox.receive(socket, false).map(Some),
         };
-        this.take_commands();
-        // Nothing came within the read timeout, which is there so that commands are taken without
-        // traffic too, or nothing waits there; or it is an ICMP answer to something we sent. The socket
-        // goes on.
+        let receivers = receivers.load();
+        // Nothing came within the read timeout, or nothing waits there; or it is an ICMP answer to something we
+        // sent. The socket goes on.
         if received.is_err() || inbox.trains().len() == 0 {
             this.delivery.flush(forwarding.load());
-            this.expire(forwarding.load());
+            this.expire(receivers, forwarding.load());
             continue;
         }
         let comes_alone = waits && is_one_short(inbox.trains());
         for (train, datagrams) in inbox.trains() {
-            this.train(train, datagrams, &mut forwarding);
+            this.train(train, datagrams, receivers.lookup(), &mut forwarding);
         }
         let at_once = alone && comes_alone;
         this.delivery.end_receive(at_once, forwarding.load());
@@ -92,18 +83,27 @@ fn is_one_short<'a>(mut trains: impl ExactSizeIterator<Item = (Train, &'a mut [u
 }
 
 impl Loop<'_> {
-    fn train(&mut self, train: Train, datagrams: &mut [u8], forwarding: &mut Snapshot<'_>) {
+    fn train(
+        &mut self,
+        train: Train,
+        datagrams: &mut [u8],
+        mut receivers: Lookup<'_>,
+        forwarding: &mut Snapshot<'_>,
+    ) {
         // An empty datagram is none that a peer sends.
         let datagrams = datagrams.chunks_mut(train.size.max(1));
         let now = Instant::now();
         let counters = &self.shared.counters;
         add(&counters.datagrams_received, datagrams.len());
         for datagram in datagrams {
-            let between = (train.from, train.to);
             let forwarding = forwarding.load();
             let done = match PieceHeader::parse(datagram) {
-                Some((header, piece)) => self.packet_piece(header, piece, forwarding, now),
-                None => self.datagram(datagram, between, forwarding),
+                Some((header, piece)) => receivers.get(header.receiver).and_then(|incoming| {
+                    let done = self.piece(incoming, header, piece, forwarding, now);
+                    note_loss(self.shared, incoming, forwarding, now);
+                    done
+                }),
+                None => self.datagram(datagram, train, &mut receivers, forwarding, now),
             };
             if let Err(reason) = done {
                 counters.drop(reason, 1);
@@ -114,23 +114,30 @@ impl Loop<'_> {
     fn datagram(
         &mut self,
         bytes: &mut [u8],
-        (from, to): (SocketAddr, Option<IpAddr>),
+        Train { from, to, .. }: Train,
+        receivers: &mut Lookup<'_>,
         forwarding: &Forwarding,
+        now: Instant,
     ) -> Result<(), DropReason> {
         let header = Header::parse(bytes).map_err(|_| DropReason::MalformedPacket)?;
-        let incoming = self.receivers.get_mut(&header.receiver);
-        let receiver = &mut incoming.ok_or(DropReason::UnknownReceiver)?.receiver;
+        let incoming = receivers.get(header.receiver)?;
+        let receiver = &mut incoming.receiver;
         let message = receiver.session.open(bytes)?;
         receiver.activity.note_received();
         let (conn, peer) = (receiver.conn, receiver.peer);
-        match Message::parse(message).map_err(|_| DropReason::MalformedPacket)? {
+        match parse(message)? {
             message @ (Message::Unicast(..) | Message::Flood(..) | Message::SuperFrame(..)) => {
                 accepts(forwarding, peer)?;
                 self.delivery.message(message, peer, forwarding)
             }
-            Message::Fragment(header, piece) => {
+            Message::Fragment(header, fragment) => {
                 accepts(forwarding, peer)?;
-                self.piece(header, piece, (conn, peer), forwarding)
+                if let Some(message) = incoming.push_fragment(header, fragment, now)? {
+                    add(&self.shared.counters.frames_joined, 1);
+                    self.delivery.message(parse(message)?, peer, forwarding)?;
+                }
+                note_loss(self.shared, incoming, forwarding, now);
+                Ok(())
             }
             Message::Loss => {
                 receiver.activity.note_loss();
@@ -160,26 +167,20 @@ impl Loop<'_> {
     }
 
     /// Takes a piece of a packet, and what is in the packet once that is whole.
-    fn packet_piece(
+    fn piece(
         &mut self,
+        incoming: &mut Incoming,
         header: PieceHeader,
         piece: &[u8],
         forwarding: &Forwarding,
         now: Instant,
     ) -> Result<(), DropReason> {
-        let incoming = self.receivers.get_mut(&header.receiver);
-        let incoming = incoming.ok_or(DropReason::UnknownReceiver)?;
         let peer = incoming.receiver.peer;
-        let done = match incoming.push(header, piece, now) {
-            Ok(None) => Ok(()),
-            Ok(Some(message)) => accepts(forwarding, peer).and_then(|()| {
-                let message = Message::parse(message).map_err(|_| DropReason::MalformedPacket)?;
-                self.delivery.message(message, peer, forwarding)
-            }),
-            Err(reason) => Err(reason),
+        let Some(message) = incoming.push(header, piece, now)? else {
+            return Ok(());
         };
-        note_loss(self.shared, incoming, forwarding, now);
-        done
+        accepts(forwarding, peer)?;
+        self.delivery.message(parse(message)?, peer, forwarding)
     }
 
     /// Sends an answer to where the question came from. The peer may have our key before we have its:
@@ -196,65 +197,22 @@ impl Loop<'_> {
         }
     }
 
-    fn piece(
-        &mut self,
-        header: FragmentHeader,
-        piece: &[u8],
-        (conn, peer): (ConnId, PeerName),
-        forwarding: &Forwarding,
-    ) -> Result<(), DropReason> {
-        let now = Instant::now();
-        let pieces = self.pieces.entry(conn);
-        let pieces = pieces.or_insert_with(|| Reassembly::new(now));
-        let message = pieces.push(header, piece, now);
-        let done = match message.map_err(|_| DropReason::MalformedPacket)? {
-            None => Ok(()),
-            Some(bytes) => {
-                add(&self.shared.counters.frames_joined, 1);
-                let message = Message::parse(bytes).map_err(|_| DropReason::MalformedPacket)?;
-                self.delivery.message(message, peer, forwarding)
-            }
-        };
-        self.shared
-            .counters
-            .drop(DropReason::FragmentLost, pieces.take_lost());
-        done
-    }
-
     /// Gives up frames whose last piece does not come.
-    fn expire(&mut self, forwarding: &Forwarding) {
+    fn expire(&mut self, receivers: &Table, forwarding: &Forwarding) {
         let now = Instant::now();
         if now < self.expires {
             return;
         }
         self.expires = now + EXPIRY_INTERVAL;
-        for incoming in self.receivers.values_mut() {
+        for mut incoming in receivers.idle() {
             incoming.expire(now);
-            note_loss(self.shared, incoming, forwarding, now);
-        }
-        for pieces in self.pieces.values_mut() {
-            pieces.expire(now);
-            let lost = pieces.take_lost();
-            self.shared.counters.drop(DropReason::FragmentLost, lost);
+            note_loss(self.shared, &mut incoming, forwarding, now);
         }
     }
+}
 
-    fn take_commands(&mut self) {
-        while let Ok(command) = self.commands.try_recv() {
-            match command {
-                Command::Install(index, receiver) => {
-                    self.receivers.insert(index, Incoming::new(receiver));
-                }
-                Command::Retire(index) => {
-                    self.receivers.remove(&index);
-                }
-                Command::Uninstall(conn) => {
-                    self.receivers.retain(|_, i| i.receiver.conn != conn);
-                    self.pieces.remove(&conn);
-                }
-            }
-        }
-    }
+fn parse(message: &[u8]) -> Result<Message<'_>, DropReason> {
+    Message::parse(message).map_err(|_| DropReason::MalformedPacket)
 }
 
 /// Counts packets of a session that did not come whole, and tells the neighbour, which then sends frames one by one.
@@ -262,7 +220,7 @@ fn note_loss(shared: &Shared, incoming: &mut Incoming, forwarding: &Forwarding, 
     let Some(lost) = incoming.take_lost(now) else {
         return;
     };
-    shared.counters.drop(DropReason::FragmentLost, lost.packets);
+    shared.counters.drop(DropReason::FragmentLost, lost.count);
     let egress = forwarding.sessions.get(&incoming.receiver.conn);
     if let Some(egress) = egress.filter(|_| lost.tell) {
         shared.send_short(&egress.session, egress.remote, &LOSS_MESSAGE);

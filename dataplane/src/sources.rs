@@ -18,19 +18,20 @@ const MAX: usize = 1024;
 pub(super) struct Sources(ArcSwap<HashMap<SocketAddr, IpAddr, RandomState>>);
 
 impl Sources {
-    /// Something authentic came from there to this address of ours. To be called by one thread.
+    /// Something authentic came from there to this address of ours.
     pub(super) fn note(&self, from: SocketAddr, to: Option<IpAddr>) {
-        let known = self.0.load();
-        let Some(to) = to.filter(|to| known.get(&from) != Some(to)) else {
+        let Some(to) = to.filter(|to| self.0.load().get(&from) != Some(to)) else {
             return;
         };
-        let mut next = match known.len() {
-            0..MAX => HashMap::clone(&known),
-            // Those that are still in use are back soon.
-            _ => HashMap::default(),
-        };
-        next.insert(from, to);
-        self.0.store(next.into());
+        self.0.rcu(|known| {
+            let mut next = match known.len() {
+                0..MAX => HashMap::clone(known),
+                // Those that are still in use are back soon.
+                _ => HashMap::default(),
+            };
+            next.insert(from, to);
+            next
+        });
     }
 
     /// How to send there.

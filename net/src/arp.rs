@@ -66,7 +66,7 @@ mod tests {
                 // Those that are not the first of their subnet come last.
                 let heard = addresses.map(|_| {
                     let mut buf = [0; 128];
-                    let len = tap.recv(&mut buf).unwrap();
+                    let len = tap.queue().recv(&mut buf).unwrap();
                     announced(&buf[HEADER_LEN..len], mac)
                 });
                 let heard: BTreeSet<_> = heard.into_iter().collect();

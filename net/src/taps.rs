@@ -51,9 +51,9 @@ pub struct Taps<'a> {
 }
 
 impl<'a> Taps<'a> {
-    /// These, until somebody wakes us.
+    /// These, which have one queue each, until somebody wakes us.
     pub fn new(taps: impl Iterator<Item = &'a Tap>, waker: &'a Waker) -> Self {
-        let taps = taps.map(AsFd::as_fd);
+        let taps = taps.map(|tap| tap.queue().as_fd());
         let polled = [waker.far.as_fd()].into_iter().chain(taps);
         let polled = polled.map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         Self {
@@ -137,11 +137,11 @@ mod tests {
             assert_eq!(taps.ready().collect::<Vec<_>>(), [false, true]);
 
             let mut buffer = [0; 2048];
-            while port.recv_now(&mut buffer).unwrap().is_some() {}
+            while port.queue().recv_now(&mut buffer).unwrap().is_some() {}
             netlink.del_link("quiet").await.unwrap();
             assert!(!taps.wait(None));
             assert_eq!(taps.ready().collect::<Vec<_>>(), [true, false]);
-            assert!(quiet.recv_now(&mut buffer).is_err());
+            assert!(quiet.queue().recv_now(&mut buffer).is_err());
         });
     }
 }

@@ -34,7 +34,28 @@ pub fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
     })
 }
 
+/// Binds one more socket to the address of another (`SO_REUSEPORT`). The kernel spreads senders over them by address
+/// and port. The first was bound without that option, so the port is shared with no program that had it before.
+///
+/// # Errors
+/// What binding said.
+pub fn bind_beside(first: &UdpSocket) -> io::Result<UdpSocket> {
+    let addr = first.local_addr()?;
+    let socket = unbound(addr)?;
+    SockRef::from(first).set_reuse_port(true)?;
+    socket.set_reuse_port(true)?;
+    socket.bind(&SockAddr::from(addr))?;
+    Ok(socket.into())
+}
+
 fn bind(addr: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = unbound(addr)?;
+    socket.bind(&SockAddr::from(addr))?;
+    Ok(socket.into())
+}
+
+/// A socket with all its options, for this address.
+fn unbound(addr: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM.cloexec(), None)?;
     if addr.is_ipv6() {
         socket.set_only_v6(!addr.ip().is_unspecified())?;
@@ -69,8 +90,7 @@ fn bind(addr: SocketAddr) -> io::Result<UdpSocket> {
         SocketAddr::V6(_) => (libc::SOL_IPV6, libc::IPV6_RECVPKTINFO),
     };
     set_option(socket.as_fd(), level, option, 1)?;
-    socket.bind(&SockAddr::from(addr))?;
-    Ok(socket.into())
+    Ok(socket)
 }
 
 /// Sends a datagram, or fails with `WouldBlock` instead of waiting for room. The address may be of
@@ -162,6 +182,25 @@ mod tests {
                     assert_eq!(other.recv_from(&mut buf).unwrap(), (4, to));
                 }
             }
+        });
+    }
+
+    #[test]
+    fn sockets_beside_each_other_share_the_senders_and_keep_the_port() {
+        testing::in_namespace(async |_, _| {
+            let first = bind_udp(addr("0.0.0.0:6783")).unwrap();
+            let second = bind_beside(&first).unwrap();
+            let senders = [(); 50].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+            for sender in senders {
+                sender.send_to(b"x", "127.0.0.1:6783").unwrap();
+            }
+            for socket in [&first, &second] {
+                let timeout = std::time::Duration::from_secs(5);
+                socket.set_read_timeout(Some(timeout)).unwrap();
+                socket.recv(&mut [0]).unwrap();
+            }
+            let error = bind_udp(addr("0.0.0.0:6783")).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         });
     }
 

@@ -7,6 +7,7 @@
 //!
 //! Invariant: the map of TAPs has a TAP for each network beside the default one, and no other.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
@@ -34,7 +35,10 @@ impl Host {
         number: Network,
         links: Links,
     ) -> anyhow::Result<()> {
-        let tap = match self.bring_up(&links, &self.note(key)).await {
+        let tap = match self
+            .bring_up(&links, &self.note(key), NonZeroUsize::MIN)
+            .await
+        {
             Ok(tap) => tap,
             Err(error) => {
                 self.unmake(&links).await;

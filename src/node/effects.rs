@@ -14,7 +14,7 @@ use weft_wire::control::{RefusalReason, SessionKey};
 
 use super::{Node, Session};
 use crate::convert;
-use weft_dataplane::{Activity, Command, Receiver};
+use weft_dataplane::{Activity, Receiver};
 
 impl Node {
     /// Carries out effects until there are none, then puts a fresh forwarding snapshot in place if one is due.
@@ -128,7 +128,7 @@ impl Node {
             RouterEvent::InstallReceive { conn, peer, key } => {
                 self.install_receive(conn, peer, &key)
             }
-            RouterEvent::RetireReceive { receiver } => self.data.command(Command::Retire(receiver)),
+            RouterEvent::RetireReceive { receiver } => self.data.retire(receiver),
             RouterEvent::Remote { conn, addr, .. } => {
                 if let Some(session) = self.mesh.sessions.get_mut(&conn) {
                     session.remote = addr;
@@ -166,7 +166,7 @@ impl Node {
             RouterEvent::Uninstall { conn } => {
                 self.mesh.sessions.remove(&conn);
                 self.mesh.activity.remove(&conn);
-                self.data.command(Command::Uninstall(conn));
+                self.data.uninstall(conn);
                 self.mesh.stale = true;
             }
             RouterEvent::Connected { peer, hello, .. } => {
@@ -221,15 +221,13 @@ impl Node {
     fn install_receive(&mut self, conn: ConnId, peer: PeerName, key: &SessionKey) {
         let session = RecvSession::new(key.suite, &key.key);
         let activity = self.activity(conn);
-        self.data.command(Command::Install(
-            key.receiver,
-            Receiver {
-                conn,
-                peer,
-                session,
-                activity,
-            },
-        ));
+        let receiver = Receiver {
+            conn,
+            peer,
+            session,
+            activity,
+        };
+        self.data.install(key.receiver, receiver);
     }
 
     /// What goes on on a connection, whatever keys it has.

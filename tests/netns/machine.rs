@@ -174,7 +174,7 @@ impl Machine {
 fn read(tap: &Tap, frames: &mpsc::SyncSender<([u8; HEADER_LEN], Vec<u8>)>) -> io::Result<()> {
     let mut buffer = vec![0; HEADER_LEN + (1 << 16)];
     loop {
-        let len = tap.recv(&mut buffer)?;
+        let len = tap.queue().recv(&mut buffer)?;
         if let Some((header, frame)) = buffer[..len].split_first_chunk()
             && frames.send((*header, frame.to_vec())).is_err()
         {

@@ -75,6 +75,39 @@ nft add rule inet lossy in udp dport 6783 numgen random mod 200 == 0 drop";
     });
 }
 
+/// Each connection falls to one of the threads by chance, so a thread that does not work shows among many.
+#[test]
+fn several_threads_carry_all_flows_over_restarts_and_the_loss_of_the_tap() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("threads", 3, 1, &["--threads", "3"]);
+    let carries = |threads: usize| {
+        let names = format!("cat /proc/{}/task/*/comm", lab.router("host1"));
+        let names = lab.ok("host1", &["sh", "-c", &names]);
+        for name in ["weft-capture", "weft-receive"] {
+            assert_eq!(names.matches(name).count(), threads, "{names}");
+        }
+        for other in ["c2", "c3"] {
+            lab.pings("c1", other, SOON * 2);
+            for _ in 0..3 {
+                transfers(&lab, "c1", other, other, "0.0.0.0:7000");
+            }
+        }
+    };
+    carries(3);
+    lab.ok("host1", &["ip", "link", "del", "weft-tap"]);
+    carries(3);
+    for threads in [1, 2] {
+        lab.ok("host1", &["weft", "stop"]);
+        lab.ok(
+            "host1",
+            &["weft", "launch", "--threads", &threads.to_string()],
+        );
+        carries(threads);
+    }
+}
+
 #[test]
 fn datagrams_of_every_length_come_as_they_were_sent() {
     if !possible() {

@@ -7,7 +7,7 @@ use super::support::{Lab, SOON, connections, ensure, eventually, possible};
 /// Everything of `launch` that a variable can say and whose empty value has no meaning of its own.
 const SETTINGS: &str = "FOREGROUND NO_RESUME LOG_LEVEL NAME NICKNAME CLUSTER PASSWORD PASSWORD_FILE HOST PORT \
     ADVERTISE_ADDRESS NO_DISCOVERY CONN_LIMIT TRUSTED_SUBNETS NO_FASTDP FASTDP_PORT MTU IPALLOC_DEFAULT_SUBNET \
-    IPALLOC_INIT NO_DNS DNS_DOMAIN DNS_LISTEN_ADDRESS BRIDGE TAP VXLAN STATE_DIR PLUGIN_SOCKET SOCKET";
+    IPALLOC_INIT NO_DNS DNS_DOMAIN DNS_LISTEN_ADDRESS BRIDGE TAP VXLAN THREADS STATE_DIR PLUGIN_SOCKET SOCKET";
 
 #[test]
 fn variables_without_a_value_and_variables_written_freely_are_understood() {

@@ -50,7 +50,13 @@ const FLOORS: &[(&str, u8, &[&str])] = &[
     (
         "weft-dns",
         1,
-        &["weft-wire", "hickory-proto", "rand_core", "thiserror"],
+        &[
+            "weft-wire",
+            "hickory-proto",
+            "idna_adapter",
+            "rand_core",
+            "thiserror",
+        ],
     ),
     (
         "weft-api",
@@ -133,10 +139,6 @@ const FLOORS: &[(&str, u8, &[&str])] = &[
         &[
             "weft-wire",
             "futures-util",
-            "libc",
-            "netlink-packet-core",
-            "netlink-packet-route",
-            "nftables",
             "nix",
             "rtnetlink",
             "serde_json",
@@ -144,7 +146,6 @@ const FLOORS: &[(&str, u8, &[&str])] = &[
             "thiserror",
             "tokio",
             "tracing",
-            "tun-rs",
         ],
     ),
     (

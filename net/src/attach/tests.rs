@@ -496,7 +496,7 @@ fn pass_on(from: &Tap, to: &Tap, done: &AtomicBool) -> usize {
     let mut frames = 0;
     let mut buf = vec![0; 70_000];
     while !done.load(Ordering::Relaxed) {
-        let Some(len) = from.recv_now(&mut buf).unwrap() else {
+        let Some(len) = from.queue().recv_now(&mut buf).unwrap() else {
             thread::yield_now();
             continue;
         };

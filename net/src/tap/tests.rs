@@ -10,17 +10,21 @@ use super::*;
 use crate::Netlink;
 use crate::testing;
 
-/// Attaches to a device that was let go. A process that another test is starting holds a copy of our
+/// Waits until a device that was let go is free. A process that another test is starting holds a copy of our
 /// descriptor until it executes its program, so that takes a moment.
-fn attach_again() -> Tap {
+fn once_free<T>(attach: impl Fn() -> Result<T, TapError>) -> T {
     let deadline = Instant::now() + Duration::from_secs(5);
     loop {
-        match Tap::attach("weft-tap") {
+        match attach() {
             Err(error) if deadline < Instant::now() => panic!("{error}"),
             Err(_) => thread::sleep(Duration::from_millis(1)),
-            Ok(tap) => return tap,
+            Ok(attached) => return attached,
         }
     }
+}
+
+fn attach_again(queues: usize) -> Tap {
+    once_free(|| Tap::with_queues("weft-tap", queues.try_into().unwrap()))
 }
 
 fn frame(tail: &[u8]) -> Vec<u8> {
@@ -33,12 +37,16 @@ fn frame(tail: &[u8]) -> Vec<u8> {
 
 #[test]
 fn a_device_in_use_is_another_routers() {
-    testing::in_namespace(async |_, _| {
-        let _tap = Tap::attach("weft-tap").unwrap();
-        let error = Tap::attach("weft-tap").unwrap_err();
-        assert!(matches!(error, TapError::Busy(_)), "{error}");
-        assert!(error.to_string().contains("--tap"), "{error}");
-    });
+    for (first, second) in [(1, 1), (1, 3), (3, 1), (3, 3)] {
+        testing::in_namespace(async move |netlink, _| {
+            let tap = attach_again(first);
+            let error = Tap::with_queues("weft-tap", second.try_into().unwrap()).unwrap_err();
+            assert!(matches!(error, TapError::Busy(_)), "{error}");
+            assert!(error.to_string().contains("--tap"), "{error}");
+            drop(tap);
+            assert!(netlink.exists("weft-tap").await.unwrap());
+        });
+    }
 }
 
 #[test]
@@ -48,50 +56,40 @@ fn the_device_outlives_the_router_and_is_attached_to_again() {
         let index = netlink.link_index("weft-tap").await.unwrap();
         drop(tap);
         assert!(netlink.exists("weft-tap").await.unwrap());
-        let _tap = attach_again();
+        let _tap = attach_again(1);
         assert_eq!(netlink.link_index("weft-tap").await.unwrap(), index);
     });
 }
 
 #[test]
 fn a_device_of_another_kind_is_made_anew() {
-    for kind in Kind::OTHERS {
-        testing::in_namespace(async move |netlink, _| {
-            open("weft-tap", kind).unwrap().persist().unwrap();
-            let index = netlink.link_index("weft-tap").await.unwrap();
-            let _tap = attach_again();
-            assert_ne!(
-                netlink.link_index("weft-tap").await.unwrap(),
-                index,
-                "{kind:?}"
-            );
-        });
+    for (queues, ours) in [(1, SINGLE_QUEUE), (3, MULTI_QUEUE)] {
+        for kind in KINDS {
+            testing::in_namespace(async move |netlink, _| {
+                leave_behind(kind);
+                let index = netlink.link_index("weft-tap").await.unwrap();
+                let _tap = attach_again(queues);
+                let is_kept = netlink.link_index("weft-tap").await.unwrap() == index;
+                assert_eq!(is_kept, kind == ours, "{kind:#x} for {queues} queues");
+            });
+        }
     }
 }
 
 #[test]
 fn a_device_left_without_headers_has_them_after_attaching() {
-    testing::in_namespace(async |_, _| {
-        let plain = DeviceBuilder::new().name("weft-tap").layer(Layer::L2);
-        let plain = plain.inherit_enable_state().build_sync().unwrap();
-        plain.persist().unwrap();
-        drop(plain);
-        let tap = attach_again();
-        let flags = std::fs::read_to_string("/sys/class/net/weft-tap/tun_flags");
-        // The file shows the namespace that mounted it; where that is not ours, ask the device.
-        if let Ok(flags) = flags {
-            let flags = i32::from_str_radix(flags.trim().trim_start_matches("0x"), 16);
-            assert_ne!(flags.unwrap() & libc::IFF_VNET_HDR, 0);
-        }
-        let mut len = 0;
-        // SAFETY: the descriptor is open, and the pointer is to an integer that outlives the call.
-        unsafe { tun_get_header_len(tap.device.0.as_raw_fd(), &raw mut len) }.unwrap();
-        assert_eq!(len, 10);
-    });
+    for (queues, ours) in [(1, SINGLE_QUEUE), (3, MULTI_QUEUE)] {
+        testing::in_namespace(async move |_, _| {
+            leave_behind(ours & !nix::libc::IFF_VNET_HDR);
+            let tap = attach_again(queues);
+            assert_eq!(device::flags(&tap.queue().file).unwrap() & ours, ours);
+        });
+    }
 }
 
-nix::ioctl_read! {
-    tun_get_header_len, b'T', 215, libc::c_int
+/// Creates a device that nobody is attached to.
+fn leave_behind(kind: i32) {
+    device::set_persistent(&device::open("weft-tap", kind).unwrap(), true).unwrap();
 }
 
 #[test]
@@ -132,19 +130,62 @@ fn frames_pass_both_ways_however_they_are_read() {
             plug_in(&netlink, &["one", "other"]).await;
             let mut buf = [0; 128];
             for (from, to) in [(&one, &other), (&other, &one)] {
-                assert_eq!(to.recv_now(&mut buf).unwrap(), None);
+                assert_eq!(to.queue().recv_now(&mut buf).unwrap(), None);
                 let sent = frame(b"hello");
                 let receiving = thread::scope(|scope| {
                     // Whether it waits already or not, it gets the frame.
-                    let waiting = scope.spawn(|| to.recv(&mut buf).unwrap());
+                    let waiting = scope.spawn(|| to.queue().recv(&mut buf).unwrap());
                     from.send(&[0; HEADER_LEN], &sent).unwrap();
                     waiting.join().unwrap()
                 });
                 assert_eq!(&buf[HEADER_LEN..receiving], sent);
-                assert_eq!(to.recv_now(&mut buf).unwrap(), None);
+                assert_eq!(to.queue().recv_now(&mut buf).unwrap(), None);
             }
         });
     }
+}
+
+/// A UDP datagram between two ports of two addresses, or its answer.
+fn datagram(port: u8, is_answer: bool) -> Vec<u8> {
+    let (from, to) = if is_answer { (2, 1) } else { (1, 2) };
+    let (source, destination) = if is_answer { (53, port) } else { (port, 53) };
+    let ethernet = [2, 0, 0, 0, 0, to, 2, 0, 0, 0, 0, from, 8, 0];
+    let mut ip = [
+        0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0, 10, 0, 0, from, 10, 0, 0, to,
+    ];
+    // A bridge that filters looks at the checksum.
+    ip[10..12].copy_from_slice(&[0x66, 0xcf]);
+    [&ethernet[..], &ip, &[0, source, 0, destination, 0, 8, 0, 0]].concat()
+}
+
+#[test]
+fn flows_are_spread_over_the_queues_and_stay_there_when_they_are_answered() {
+    testing::in_namespace(async |netlink, _| {
+        let (tap, other) = (attach_again(3), Tap::attach("other").unwrap());
+        lan(&netlink).await;
+        for _ in ["as attached first", "as attached again"] {
+            plug_in(&netlink, &["weft-tap", "other"]).await;
+            let queue_of = |port| {
+                other
+                    .send(&[0; HEADER_LEN], &datagram(port, false))
+                    .unwrap();
+                let has_it = |queue: &Queue| queue.recv_now(&mut [0; 128]).unwrap().is_some();
+                let deadline = Instant::now() + Duration::from_secs(5);
+                let looks = iter::repeat_with(|| tap.queues().iter().position(has_it));
+                let mut looks = looks.take_while(|_| Instant::now() < deadline);
+                looks.find_map(|found| found).unwrap()
+            };
+            let before: Vec<_> = (100..200).map(queue_of).collect();
+            assert!((0..3).all(|queue| before.contains(&queue)), "{before:?}");
+            for port in 100..200 {
+                tap.send(&[0; HEADER_LEN], &datagram(port, true)).unwrap();
+                other.queue().recv(&mut [0; 128]).unwrap();
+            }
+            assert_eq!((100..200).map(queue_of).collect::<Vec<_>>(), before);
+            netlink.del_link("weft-tap").await.unwrap();
+            once_free(|| tap.attach_again());
+        }
+    });
 }
 
 /// Calls of `read` that this thread has made, by what the kernel counts. To ask costs some, too, always as many.
@@ -174,7 +215,7 @@ fn the_older_way_waits_for_a_frame_and_reads_once() {
             let waiting = scope.spawn(|| {
                 let (first, second) = (reads(), reads());
                 tell.send(gettid()).unwrap();
-                other.recv(&mut [0; 128]).unwrap();
+                other.queue().recv(&mut [0; 128]).unwrap();
                 reads() - second - (second - first)
             });
             let reader = told.recv().unwrap();
@@ -199,14 +240,14 @@ fn a_device_that_was_removed_is_attached_to_again_for_all_who_have_it() {
             netlink.del_link("weft-tap").await.unwrap();
             let mut buf = [0; 128];
             let gone = |error: io::Error| assert!(is_gone(&error), "{error}");
-            gone(tap.recv_now(&mut buf).unwrap_err());
-            gone(tap.recv(&mut buf).unwrap_err());
+            gone(tap.queue().recv_now(&mut buf).unwrap_err());
+            gone(tap.queue().recv(&mut buf).unwrap_err());
             tap.attach_again().unwrap();
             plug_in(&netlink, &["weft-tap"]).await;
-            assert_eq!(tap.recv_now(&mut buf).unwrap(), None);
+            assert_eq!(tap.queue().recv_now(&mut buf).unwrap(), None);
             for (from, to) in [(&tap, &other), (&other, &tap)] {
                 from.send(&[0; HEADER_LEN], &frame(b"again")).unwrap();
-                let len = to.recv(&mut buf).unwrap();
+                let len = to.queue().recv(&mut buf).unwrap();
                 assert_eq!(&buf[HEADER_LEN..len], frame(b"again"));
             }
             // It stays when nobody is attached, as the first did.
@@ -242,8 +283,8 @@ fn a_device_removed_under_us_is_an_error_not_a_wait() {
     testing::in_namespace(async |netlink, _| {
         let tap = Tap::attach("weft-tap").unwrap();
         netlink.del_link("weft-tap").await.unwrap();
-        assert!(tap.recv(&mut [0; 128]).is_err());
-        assert!(tap.recv_now(&mut [0; 128]).is_err());
+        assert!(tap.queue().recv(&mut [0; 128]).is_err());
+        assert!(tap.queue().recv_now(&mut [0; 128]).is_err());
     });
 }
 
@@ -254,7 +295,7 @@ fn a_device_removed_ends_the_wait_for_it() {
         netlink.set_up("weft-tap").await.unwrap();
         let reader = thread::spawn(move || {
             // Frames the kernel sends of its own accord come before the end.
-            while tap.recv(&mut [0; 2048]).is_ok() {}
+            while tap.queue().recv(&mut [0; 2048]).is_ok() {}
         });
         netlink.del_link("weft-tap").await.unwrap();
         reader.join().unwrap();

@@ -1,0 +1,112 @@
+//! The requests of the TUN/TAP driver (linux/if_tun.h).
+#![allow(unsafe_code)]
+
+use std::fs::File;
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::AsRawFd;
+
+use nix::errno::Errno;
+use nix::libc::{self, c_int};
+
+use super::HEADER_LEN;
+
+/// Where the driver is opened.
+pub(super) const TUN: &str = "/dev/net/tun";
+/// A device with Ethernet frames, each behind a `virtio_net_hdr`.
+pub(super) const SINGLE_QUEUE: c_int = libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR;
+/// The same, with a queue for each descriptor.
+pub(super) const MULTI_QUEUE: c_int = SINGLE_QUEUE | libc::IFF_MULTI_QUEUE;
+/// A device can only be attached to with the one of these that it was created with.
+pub(super) const KINDS: [c_int; 4] = [
+    SINGLE_QUEUE,
+    MULTI_QUEUE,
+    libc::IFF_TUN,
+    libc::IFF_TUN | libc::IFF_MULTI_QUEUE,
+];
+
+/// Checksum offload, and segmentation offload of TCP over IPv4 and IPv6, with ECN.
+const TCP: u32 = libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6 | libc::TUN_F_TSO_ECN;
+/// Segmentation offload of UDP.
+const UDP: u32 = libc::TUN_F_USO4 | libc::TUN_F_USO6;
+
+/// Opens the driver.
+pub(super) fn driver() -> io::Result<File> {
+    File::options().read(true).write(true).open(TUN)
+}
+
+/// Attaches to a device, which is created if there is none. Fails with `EINVAL` if it is of another of the [`KINDS`].
+pub(super) fn open(name: &str, flags: c_int) -> io::Result<File> {
+    let file = driver()?;
+    request(&file, libc::TUNSETIFF, name, flags)?;
+    Ok(file)
+}
+
+/// As [`open`], but fails with `EBUSY` if somebody else is attached, as the driver itself does only for a single queue.
+pub(super) fn open_first(name: &str, kind: c_int) -> io::Result<File> {
+    // Only the first to attach sets the device's flags. So whoever can set and clear one that has no meaning is first.
+    let open_with = |unused_flag| {
+        let file = open(name, kind | unused_flag)?;
+        match flags(&file)? & libc::IFF_ONE_QUEUE == unused_flag {
+            true => Ok(file),
+            false => Err(io::Error::from(Errno::EBUSY)),
+        }
+    };
+    if kind & libc::IFF_MULTI_QUEUE != 0 {
+        open_with(libc::IFF_ONE_QUEUE)?;
+    }
+    open_with(0)
+}
+
+/// The flags that a device has.
+pub(super) fn flags(file: &File) -> io::Result<c_int> {
+    request(file, libc::TUNGETIFF, "", 0)
+}
+
+/// Has the kernel put no frames into this queue. It can still be written to.
+pub(super) fn detach(file: &File) -> io::Result<()> {
+    request(file, libc::TUNSETQUEUE, "", libc::IFF_DETACH_QUEUE).map(drop)
+}
+
+/// Sets whether the device stays when nobody is attached.
+pub(super) fn set_persistent(file: &File, persistent: bool) -> io::Result<()> {
+    set(file, libc::TUNSETPERSIST, persistent.into())
+}
+
+/// Sets the length of the header and the best offloads that the kernel has; returns whether UDP is among them. The
+/// device keeps both when nobody is attached, whoever set them, so they are set at every attach.
+pub(super) fn set_offloads(file: &File) -> io::Result<bool> {
+    let len = HEADER_LEN as c_int;
+    // SAFETY: the descriptor is open, and the pointer is to an integer that outlives the call, which only reads it.
+    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETVNETHDRSZ, &raw const len) })?;
+    let offload = |offloads| set(file, libc::TUNSETOFFLOAD, offloads);
+    match offload(TCP | UDP) {
+        Ok(()) => Ok(true),
+        Err(_) => offload(TCP).or_else(|_| offload(0)).map(|()| false),
+    }
+}
+
+/// Makes a request that takes a number.
+fn set(file: &File, what: libc::Ioctl, value: u32) -> io::Result<()> {
+    let value = libc::c_ulong::from(value);
+    // SAFETY: the descriptor is open, and these requests take their argument by value.
+    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), what, value) })?;
+    Ok(())
+}
+
+/// Makes a request that takes a `struct ifreq`; returns the flags that the kernel left in it.
+fn request(file: &File, what: libc::Ioctl, name: &str, flags: c_int) -> io::Result<c_int> {
+    if name.len() >= libc::IFNAMSIZ {
+        return Err(Errno::ENAMETOOLONG.into());
+    }
+    // SAFETY: all zeroes are an empty name and no flags.
+    let mut ifreq: libc::ifreq = unsafe { MaybeUninit::zeroed().assume_init() };
+    for (to, byte) in ifreq.ifr_name.iter_mut().zip(name.bytes()) {
+        *to = byte as libc::c_char;
+    }
+    ifreq.ifr_ifru.ifru_flags = flags as libc::c_short;
+    // SAFETY: the descriptor is open, and the pointer is to a structure that outlives the call.
+    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), what, &raw mut ifreq) })?;
+    // SAFETY: these requests use the union as flags only.
+    Ok(unsafe { ifreq.ifr_ifru.ifru_flags }.into())
+}
