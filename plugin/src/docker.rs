@@ -3,32 +3,29 @@
 //! Only a local unix socket will do: the namespaces of a container on another host are out of reach.
 //! Nothing here runs inside a call that Docker makes to a plugin; it would wait for itself.
 
-use std::collections::BTreeMap;
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bollard::errors::Error as BollardError;
-use bollard::models::{
-    ContainerInspectResponse, ContainerSummary, ContainerSummaryStateEnum, EndpointSettings,
-    EventMessage, EventMessageTypeEnum,
-};
-use bollard::query_parameters::{EventsOptionsBuilder, ListContainersOptionsBuilder};
-use futures_util::StreamExt;
+use hyper::Method;
+use serde_json::json;
 use thiserror::Error;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
-use tokio::time::timeout;
 use weft_api::service::HEALTH_LABEL;
 use weft_api::{ContainerId, ContainerIdError};
 
+mod call;
+mod daemon;
+pub(crate) mod model;
 mod names;
 mod networks;
 mod plugins;
 mod restart;
 mod service;
 
+use call::{Call, escape};
+pub(crate) use daemon::{Body, full};
+pub use daemon::{Daemon, DaemonError};
+use model::{ContainerDetails, ContainerSummary, EndpointSettings, EventMessage};
 pub use names::DockerNames;
 pub(crate) use names::{NameSources, aliases_at, is_made_up};
 pub(crate) use networks::RunningEndpoint;
@@ -40,8 +37,7 @@ pub const ENDPOINT_PREFIX: &str = "docker-endpoint:";
 /// A Docker daemon on this host.
 #[derive(Debug)]
 pub struct Docker {
-    api: bollard::Docker,
-    socket: PathBuf,
+    daemon: Daemon,
 }
 
 /// What Docker says of one container.
@@ -132,14 +128,9 @@ pub enum DockerError {
     /// The id is not one we can keep.
     #[error("{0}")]
     Id(#[from] ContainerIdError),
-    /// The daemon could not be asked.
-    #[error("cannot ask Docker on {}: {source}", socket.display())]
-    Api {
-        /// Its socket.
-        socket: PathBuf,
-        /// What went wrong.
-        source: BollardError,
-    },
+    /// The daemon could not be asked, or refused.
+    #[error(transparent)]
+    Api(#[from] DaemonError),
 }
 
 impl Docker {
@@ -161,33 +152,19 @@ impl Docker {
             let socket = socket.to_owned();
             return Err(DockerError::Absent { socket });
         }
-        let failed = |source| DockerError::Api {
-            socket: socket.to_owned(),
-            source,
+        let docker = Self {
+            daemon: socket.into(),
         };
-        let path = socket.to_string_lossy();
-        let api = bollard::Docker::connect_with_unix(
-            &path,
-            TIMEOUT_SECONDS,
-            bollard::API_DEFAULT_VERSION,
-        )
-        .map_err(failed)?;
-        // A daemon refuses versions newer than its own.
-        let api = api.negotiate_version().await.map_err(failed)?;
-        let socket = socket.to_owned();
-        Ok(Self { api, socket })
+        // The socket may be there with nobody behind it.
+        docker.get("/version").run().await?;
+        Ok(docker)
     }
 
     /// Whether it takes new calls: one that ends goes on with those it has.
     pub async fn is_open(&self) -> bool {
-        let ping = async {
-            let mut call = UnixStream::connect(&self.socket).await?;
-            call.write_all(PING).await?;
-            call.read_u8().await
-        };
-        timeout(PING_PATIENCE, ping)
-            .await
-            .is_ok_and(|answer| answer.is_ok())
+        // Docker answers this whatever it is doing.
+        let ping = self.get("/_ping").timeout(PING_PATIENCE);
+        !matches!(ping.run().await, Err(DaemonError::Failed(_)))
     }
 
     /// Looks a container up by name or id; it need not run.
@@ -195,7 +172,7 @@ impl Docker {
     /// # Errors
     /// There is no such container, or the daemon's answer is of no use.
     pub async fn inspect(&self, name: &str) -> Result<DockerContainer, DockerError> {
-        let found = self.look_up(self.api.inspect_container(name, None)).await?;
+        let found = self.details(name).find().await?;
         container(
             name,
             found.ok_or_else(|| DockerError::NoContainer(name.to_owned()))?,
@@ -204,93 +181,70 @@ impl Docker {
 
     /// Ids of all running containers.
     pub async fn running(&self) -> Result<Vec<ContainerId>, DockerError> {
-        let all = self.answer(self.api.list_containers(None)).await?;
-        let id = |summary: ContainerSummary| summary.id;
-        let ids = all.into_iter().filter_map(id);
+        let all: Vec<ContainerSummary> = self.get("/containers/json").read().await?;
+        let ids = all.into_iter().filter_map(|summary| summary.id);
         ids.map(|id| Ok(ContainerId::new(id)?)).collect()
     }
 
     /// All containers, whether they run or not.
     pub async fn containers(&self) -> Result<Vec<ListedContainer>, DockerError> {
-        let options = ListContainersOptionsBuilder::new().all(true).build();
-        let all = self.answer(self.api.list_containers(Some(options))).await?;
+        let all: Vec<ContainerSummary> = self.get("/containers/json?all=true").read().await?;
         all.into_iter().filter_map(seen).collect()
     }
 
     /// Calls `heard` whenever a container came, went, was named or connected anew, or a network came or went;
     /// ends when the daemon does.
     pub async fn listen(&self, heard: impl Fn(Event)) -> Result<(), DockerError> {
-        let list = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-        let filters: HashMap<String, Vec<String>> = HashMap::from([
-            ("type".to_owned(), list(&["container", "network"])),
-            ("event".to_owned(), list(EVENTS)),
-        ]);
-        let options = EventsOptionsBuilder::new().filters(&filters).build();
-        let mut events = std::pin::pin!(self.api.events(Some(options)));
-        while let Some(event) = events.next().await {
-            if let Some(event) = told(event.map_err(|source| self.failed(source))?) {
+        let filters = json!({ "type": ["container", "network"], "event": EVENTS });
+        let events = self.get(&format!("/events?filters={}", escape(&filters.to_string())));
+        let each = move |message| {
+            if let Some(event) = told(message) {
                 heard(event);
             }
-        }
-        Ok(())
+        };
+        Ok(events.follow(each).await?)
     }
 
     /// All containers, whether they run or not, of which this is so.
     async fn list(&self, filter: &str, value: &str) -> Result<Vec<ContainerSummary>, DockerError> {
-        let filters = HashMap::from([(filter.to_owned(), vec![value.to_owned()])]);
-        let options = ListContainersOptionsBuilder::new().all(true);
-        let options = options.filters(&filters).build();
-        self.answer(self.api.list_containers(Some(options))).await
+        let filters = escape(&json!({ filter: [value] }).to_string());
+        let path = format!("/containers/json?all=true&filters={filters}");
+        Ok(self.get(&path).read().await?)
     }
 
-    /// What the daemon says to a call.
-    async fn answer<T>(
-        &self,
-        call: impl Future<Output = Result<T, BollardError>>,
-    ) -> Result<T, DockerError> {
-        call.await.map_err(|source| self.failed(source))
+    /// The call that answers with [`ContainerDetails`].
+    fn details(&self, container: &str) -> Call<'_> {
+        self.get(&format!("/containers/{}/json", escape(container)))
     }
 
-    /// The same where there may be no such thing.
-    async fn look_up<T>(
-        &self,
-        call: impl Future<Output = Result<T, BollardError>>,
-    ) -> Result<Option<T>, DockerError> {
-        match call.await {
-            Err(source) if has_status(&source, 404) => Ok(None),
-            answer => answer.map(Some).map_err(|source| self.failed(source)),
-        }
+    fn get(&self, target: &str) -> Call<'_> {
+        self.daemon.call(Method::GET, target).timeout(TIMEOUT)
     }
 
-    fn failed(&self, source: BollardError) -> DockerError {
-        DockerError::Api {
-            socket: self.socket.clone(),
-            source,
-        }
+    fn post(&self, target: &str) -> Call<'_> {
+        self.daemon.call(Method::POST, target).timeout(TIMEOUT)
+    }
+
+    fn delete(&self, target: &str) -> Call<'_> {
+        self.daemon.call(Method::DELETE, target).timeout(TIMEOUT)
     }
 }
 
 /// What an event means here, if anything.
-fn told(event: EventMessage) -> Option<Event> {
-    let actor = event.actor.unwrap_or_default();
-    let container = || ContainerId::new(actor.id.unwrap_or_default()).ok();
-    let before = actor.attributes.unwrap_or_default().remove("oldName");
-    match (event.typ?, event.action.as_deref()?) {
-        (EventMessageTypeEnum::NETWORK, "create" | "destroy") => Some(Event::Network),
-        (EventMessageTypeEnum::CONTAINER, "create") => None,
-        (EventMessageTypeEnum::CONTAINER, "start") => container().map(Event::Began),
-        (EventMessageTypeEnum::CONTAINER, "die" | "destroy") => container().map(Event::Ended),
-        (EventMessageTypeEnum::CONTAINER, "rename") => {
-            let before = before.unwrap_or_default();
+fn told(mut event: EventMessage) -> Option<Event> {
+    let container = || ContainerId::new(event.actor.id).ok();
+    match (event.kind.as_str(), event.action.as_str()) {
+        ("network", "create" | "destroy") => Some(Event::Network),
+        ("container", "create") | ("", _) | (_, "") => None,
+        ("container", "start") => container().map(Event::Began),
+        ("container", "die" | "destroy") => container().map(Event::Ended),
+        ("container", "rename") => {
+            let before = event.actor.attributes.remove("oldName").unwrap_or_default();
             let before = before.trim_start_matches('/').to_owned();
             container().map(|id| Event::Renamed(id, before))
         }
         _ => Some(Event::Changed),
     }
-}
-
-const fn has_status(error: &BollardError, status: u16) -> bool {
-    matches!(error, BollardError::DockerResponseServerError { status_code, .. } if *status_code == status)
 }
 
 /// The socket a value of `DOCKER_HOST` means.
@@ -313,33 +267,21 @@ fn seen(summary: ContainerSummary) -> Option<Result<ListedContainer, DockerError
         Ok(id) => id,
         Err(error) => return Some(Err(error.into())),
     };
-    let networks = summary.network_settings.and_then(|n| n.networks);
     let endpoint = |end: EndpointSettings| {
-        let addresses = [end.ip_address, end.global_ipv6_address]
-            .into_iter()
-            .flatten();
+        let addresses = [end.ipv4, end.ipv6].into_iter();
         Endpoint {
-            id: end.endpoint_id.unwrap_or_default(),
+            id: end.endpoint_id,
             addresses: addresses.filter_map(|addr| addr.parse().ok()).collect(),
         }
     };
-    let mut endpoints: Vec<_> = { networks.unwrap_or_default().into_values() }
-        .map(endpoint)
-        .collect();
+    let networks = summary.network_settings.networks;
+    let mut endpoints: Vec<_> = networks.into_values().map(endpoint).collect();
     endpoints.sort();
     Some(Ok(ListedContainer {
         id,
-        name: summary
-            .names
-            .unwrap_or_default()
-            .into_iter()
-            .next()
-            .unwrap_or_default(),
-        running: matches!(
-            summary.state,
-            Some(ContainerSummaryStateEnum::RUNNING | ContainerSummaryStateEnum::PAUSED)
-        ),
-        health: summary.status.as_deref().and_then(health),
+        name: summary.names.into_iter().next().unwrap_or_default(),
+        running: matches!(summary.state.as_str(), "running" | "paused"),
+        health: health(&summary.status),
         endpoints,
     }))
 }
@@ -353,42 +295,35 @@ fn health(status: &str) -> Option<String> {
 
 pub(crate) fn container(
     name: &str,
-    found: ContainerInspectResponse,
+    found: ContainerDetails,
 ) -> Result<DockerContainer, DockerError> {
     let missing = |field| DockerError::Incomplete {
         name: name.to_owned(),
         field,
     };
-    let id = found.id.ok_or_else(|| missing("id"))?;
+    if found.id.is_empty() {
+        return Err(missing("id"));
+    }
     let state = found.state.ok_or_else(|| missing("state"))?;
-    let full_name = found.name.ok_or_else(|| missing("name"))?;
-    let running = state.running.unwrap_or(false);
-    let pid = state.pid.and_then(|pid| u32::try_from(pid).ok());
-    let config = found.config.unwrap_or_default();
-    let networks = found.network_settings.and_then(|n| n.networks);
-    let ends = networks.unwrap_or_default().into_values();
-    let mut labels: BTreeMap<_, _> = config.labels.unwrap_or_default().into_iter().collect();
-    let health = state.health.and_then(|health| health.status);
-    let health = health.map(|status| status.to_string());
-    let is_checked = |status: &String| !matches!(status.as_str(), "" | "none");
-    labels.extend(
-        health
-            .filter(is_checked)
-            .map(|status| (HEALTH_LABEL.to_owned(), status)),
-    );
-    let aliases = ends.flat_map(|end| aliases_at(end.endpoint_id.unwrap_or_default(), end.aliases));
+    let pid = u32::try_from(state.pid).ok();
+    let mut labels = found.config.labels;
+    if !matches!(state.health.status.as_str(), "" | "none") {
+        labels.insert(HEALTH_LABEL.to_owned(), state.health.status);
+    }
+    let ends = found.network_settings.networks.into_values();
+    let aliases = ends.flat_map(|end| aliases_at(end.endpoint_id, Some(end.aliases)));
     let told = NameSources {
-        id: &id,
-        name: &full_name,
-        hostname: config.hostname.unwrap_or_default(),
-        domain: config.domainname.unwrap_or_default(),
+        id: &found.id,
+        name: &found.name,
+        hostname: found.config.hostname,
+        domain: found.config.domain,
         aliases: aliases.collect(),
         labels,
     };
     Ok(DockerContainer {
         names: told.names(),
-        id: ContainerId::new(id)?,
-        pid: pid.filter(|pid| running && *pid > 0),
+        id: ContainerId::new(found.id)?,
+        pid: pid.filter(|pid| state.running && *pid > 0),
     })
 }
 
@@ -406,12 +341,10 @@ const EVENTS: &[&str] = &[
 ];
 /// Why nobody listens any more.
 pub(crate) const NO_EVENTS: &str = "Docker tells of no more events";
-/// A call that Docker answers whatever it is doing.
-const PING: &[u8] = b"GET /_ping HTTP/1.1\r\nHost: docker\r\nConnection: close\r\n\r\n";
 const PING_PATIENCE: Duration = Duration::from_millis(500);
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 /// How long Docker may take for one answer: it is slow while it starts many containers.
-const TIMEOUT_SECONDS: u64 = 30;
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {
@@ -463,8 +396,6 @@ mod tests {
                 "/containers/json",
                 get(|| async { Json(json!([{ "Id": ID }])) }),
             );
-        // Docker answers with and without a version before the path.
-        let routes = routes.clone().nest("/v1.41", routes);
         let dir = TempDir::new().unwrap();
         let socket = dir.path().join("docker.sock");
         let listener = UnixListener::bind(&socket).unwrap();

@@ -170,7 +170,6 @@ const FLOORS: &[(&str, u8, &[&str])] = &[
             "weft-api",
             "weft-net",
             "anyhow",
-            "bollard",
             "bytes",
             "futures-util",
             "getrandom",

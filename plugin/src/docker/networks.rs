@@ -1,14 +1,11 @@
 //! Docker's networks.
 
-use bollard::models::{
-    ContainerSummary, ContainerSummaryStateEnum, EndpointSettings, Network, NetworkConnectRequest,
-    NetworkCreateRequest, NetworkDisconnectRequest,
-};
-
+use serde_json::json;
 use weft_api::Cidr;
 use weft_wire::MacAddr;
 
-use super::{Docker, DockerError, is_made_up};
+use super::model::{ContainerDetails, Network};
+use super::{Docker, DockerError, escape, is_made_up};
 
 /// A running container's interface to one of Docker's networks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,61 +22,54 @@ pub(crate) struct RunningEndpoint {
 
 impl Docker {
     /// All networks of this name: Docker allows several.
-    pub async fn networks_called(&self, name: &str) -> Result<Vec<Network>, DockerError> {
-        self.networks_with(|network| network.name.as_deref() == Some(name))
-            .await
+    pub(crate) async fn networks_called(&self, name: &str) -> Result<Vec<Network>, DockerError> {
+        self.networks_with(|network| network.name == name).await
     }
 
     /// All networks of some drivers.
-    pub async fn networks(
+    pub(crate) async fn networks(
         &self,
         driver: impl Fn(&str) -> bool,
     ) -> Result<Vec<Network>, DockerError> {
-        self.networks_with(|network| network.driver.as_deref().is_some_and(&driver))
-            .await
+        self.networks_with(|network| driver(&network.driver)).await
     }
 
-    pub(super) async fn networks_with(
+    async fn networks_with(
         &self,
         wanted: impl Fn(&Network) -> bool,
     ) -> Result<Vec<Network>, DockerError> {
-        let mut networks = self.answer(self.api.list_networks(None)).await?;
+        let mut networks: Vec<Network> = self.get("/networks").read().await?;
         networks.retain(wanted);
         Ok(networks)
     }
 
     /// The driver of the network called so; none if there is no such network.
     pub async fn driver_of_network(&self, name: &str) -> Result<Option<String>, DockerError> {
-        let found = self.look_up(self.api.inspect_network(name, None)).await?;
-        Ok(found.map(|found| found.driver.unwrap_or_default()))
+        let path = format!("/networks/{}", escape(name));
+        let found = self.get(&path).find::<Network>().await?;
+        Ok(found.map(|found| found.driver))
     }
 
     /// The interfaces of all running containers, as far as they have a MAC.
     pub(crate) async fn running_endpoints(&self) -> Result<Vec<RunningEndpoint>, DockerError> {
+        let cidr =
+            |addr: &str, prefix: i64| Cidr::new(addr.parse().ok()?, prefix.try_into().ok()?).ok();
         let mut found = Vec::new();
         for id in self.running().await? {
-            let inspected = self.api.inspect_container(id.as_str(), None);
             // It may have ended meanwhile.
-            let Some(inspected) = self.look_up(inspected).await? else {
+            let Some(details) = self.details(id.as_str()).find::<ContainerDetails>().await? else {
                 continue;
             };
-            let container = inspected.name.unwrap_or_default();
-            let settings = inspected.network_settings.unwrap_or_default();
-            let sandbox = settings.sandbox_key.unwrap_or_default();
-            for end in settings.networks.unwrap_or_default().into_values() {
-                let cidr = |addr: Option<String>, prefix: Option<i64>| {
-                    Cidr::new(addr?.parse().ok()?, prefix?.try_into().ok()?).ok()
-                };
+            for end in details.network_settings.networks.into_values() {
                 let addresses = [
-                    cidr(end.ip_address, end.ip_prefix_len),
-                    cidr(end.global_ipv6_address, end.global_ipv6_prefix_len),
+                    cidr(&end.ipv4, end.ipv4_prefix),
+                    cidr(&end.ipv6, end.ipv6_prefix),
                 ];
-                let mac = end.mac_address.and_then(|mac| mac.parse().ok());
-                if let (Some(id), Some(mac)) = (end.endpoint_id, mac) {
+                if let Ok(mac) = end.mac.parse() {
                     found.push(RunningEndpoint {
-                        id,
-                        container: container.trim_start_matches('/').to_owned(),
-                        sandbox: sandbox.clone(),
+                        id: end.endpoint_id,
+                        container: details.name.trim_start_matches('/').to_owned(),
+                        sandbox: details.network_settings.sandbox_key.clone(),
                         mac,
                         addresses: addresses.into_iter().flatten().collect(),
                     });
@@ -99,17 +89,14 @@ impl Docker {
     ) -> Result<Vec<(String, Vec<String>)>, DockerError> {
         let mut found = Vec::new();
         for network in self.networks(driver).await? {
-            let listed = self
-                .list("network", &network.id.unwrap_or_default())
-                .await?;
-            let name = |listed: ContainerSummary| listed.names?.into_iter().next();
-            let names = listed.into_iter().filter_map(name);
+            let listed = self.list("network", &network.id).await?;
+            let names = listed.iter().filter_map(|listed| listed.names.first());
             let mut names: Vec<_> = names
                 .map(|name| name.trim_start_matches('/').to_owned())
                 .collect();
             names.sort();
             if !names.is_empty() {
-                found.push((network.name.unwrap_or_default(), names));
+                found.push((network.name, names));
             }
         }
         Ok(found)
@@ -125,18 +112,24 @@ impl Docker {
     /// # Errors
     /// The daemon does not answer, or a container is on it.
     pub async fn remove_network(&self, name: &str) -> Result<(), DockerError> {
-        self.answer(self.api.remove_network(name)).await
+        let path = format!("/networks/{}", escape(name));
+        Ok(self.delete(&path).run().await?)
     }
 
-    /// Makes a network; its id.
+    /// Makes a network with one subnet, whose addresses the same driver gives out; its id.
     ///
     /// # Errors
     /// The daemon does not answer, or its driver refuses.
-    pub async fn create_network(
+    pub(crate) async fn create_network(
         &self,
-        network: NetworkCreateRequest,
+        name: &str,
+        driver: &str,
+        subnet: Cidr,
     ) -> Result<String, DockerError> {
-        Ok(self.answer(self.api.create_network(network)).await?.id)
+        let ipam = json!({ "Driver": driver, "Config": [{ "Subnet": subnet.to_string() }] });
+        let network = json!({ "Name": name, "Driver": driver, "IPAM": ipam });
+        let made: Network = self.post("/networks/create").json(&network).read().await?;
+        Ok(made.id)
     }
 
     /// Has containers that are stopped, and were on a network of this name that is gone, start on this one.
@@ -144,45 +137,30 @@ impl Docker {
     pub async fn reconnect(&self, name: &str, id: &str) -> Result<Vec<String>, DockerError> {
         let mut moved = Vec::new();
         for summary in self.list("network", name).await? {
-            let stopped = matches!(
-                summary.state,
-                Some(ContainerSummaryStateEnum::EXITED | ContainerSummaryStateEnum::CREATED)
-            );
+            let stopped = matches!(summary.state.as_str(), "exited" | "created");
             let Some(container) = summary.id.filter(|_| stopped) else {
                 continue;
             };
-            let inspected = self.api.inspect_container(&container, None);
-            let inspected = self.answer(inspected).await?;
-            let networks = inspected.network_settings.and_then(|n| n.networks);
-            let end = networks.and_then(|mut networks| networks.remove(name));
-            let old = |end: &EndpointSettings| end.network_id.clone().unwrap_or_default();
-            let Some(end) = end.filter(|end| ![String::new(), id.to_owned()].contains(&old(end)))
+            let mut details: ContainerDetails = self.details(&container).read().await?;
+            let end = details.network_settings.networks.remove(name);
+            let Some(mut end) = end.filter(|end| !["", id].contains(&end.network_id.as_str()))
             else {
                 continue;
             };
-            let leave = NetworkDisconnectRequest {
-                container: container.clone(),
-                force: Some(true),
-            };
-            self.answer(self.api.disconnect_network(name, leave))
-                .await?;
-            let aliases = end.aliases.map(|mut aliases| {
-                aliases.retain(|alias| !is_made_up(alias, &container));
-                aliases
+            let leave = json!({ "Container": container, "Force": true });
+            let path = format!("/networks/{}/disconnect", escape(name));
+            self.post(&path).json(&leave).run().await?;
+            end.aliases.retain(|alias| !is_made_up(alias, &container));
+            let settings = json!({
+                "Aliases": end.aliases,
+                "IPAMConfig": end.ipam_config,
+                "Links": end.links,
+                "DriverOpts": end.driver_opts,
             });
-            let join = NetworkConnectRequest {
-                container,
-                endpoint_config: Some(EndpointSettings {
-                    aliases,
-                    ipam_config: end.ipam_config,
-                    links: end.links,
-                    driver_opts: end.driver_opts,
-                    ..EndpointSettings::default()
-                }),
-            };
-            self.answer(self.api.connect_network(id, join)).await?;
-            let called = inspected.name.unwrap_or_default();
-            moved.push(called.trim_start_matches('/').to_owned());
+            let join = json!({ "Container": container, "EndpointConfig": settings });
+            let path = format!("/networks/{}/connect", escape(id));
+            self.post(&path).json(&join).run().await?;
+            moved.push(details.name.trim_start_matches('/').to_owned());
         }
         Ok(moved)
     }

@@ -2,10 +2,8 @@
 //!
 //! Docker tries that once, whatever the restart policy says: it only follows a container that ran.
 
-use bollard::errors::Error as BollardError;
-use bollard::models::{ContainerInspectResponse, RestartPolicyNameEnum};
-
-use super::{Docker, DockerError};
+use super::model::ContainerDetails;
+use super::{DaemonError, Docker, DockerError, escape};
 
 /// What stands in Docker's reason if weft kept a container from starting: how our errors begin, and what
 /// Docker says when there is no plugin, or none that answers.
@@ -14,14 +12,13 @@ const OUR_WORDS: [&str; 3] = ["weft: ", "plugin \"weft\" not found", "plugins%2F
 const BEFORE_OURS: &str = ": ";
 /// How the time begins that stands for none.
 const NEVER: &str = "0001-01-01";
+/// The restart policies by which Docker starts a container again.
+pub(super) const RESTARTING: [&str; 3] = ["always", "unless-stopped", "on-failure"];
 
 impl DockerError {
     /// Whether Docker itself refuses, which it will do again, and not weft's plugin, which may be waiting for the router.
     pub(crate) fn is_refusal(&self) -> bool {
-        let Self::Api { source, .. } = self else {
-            return false;
-        };
-        let BollardError::DockerResponseServerError { message, .. } = source else {
+        let Self::Api(DaemonError::Refused { message, .. }) = self else {
             return false;
         };
         let [begin, ..] = OUR_WORDS;
@@ -39,14 +36,13 @@ impl Docker {
         let mut found = Vec::new();
         for summary in self.list("status", "exited").await? {
             // Docker leaves no container that it could not start with the code of success.
-            let well = summary.status.as_deref().is_some_and(|s| s.contains("(0)"));
+            let well = summary.status.contains("(0)");
             let Some(id) = summary.id.filter(|_| !well) else {
                 continue;
             };
-            let inspected = self.look_up(self.api.inspect_container(&id, None)).await?;
-            if let Some(inspected) = inspected.filter(|found| is_given_up(found, network)) {
-                let name = inspected.name.unwrap_or_default();
-                found.push((id, name.trim_start_matches('/').to_owned()));
+            let details = self.details(&id).find().await?;
+            if let Some(details) = details.filter(|found| is_given_up(found, network)) {
+                found.push((id, details.name.trim_start_matches('/').to_owned()));
             }
         }
         Ok(found)
@@ -57,32 +53,22 @@ impl Docker {
     /// # Errors
     /// The daemon does not answer, or cannot start it.
     pub async fn start(&self, name: &str) -> Result<(), DockerError> {
-        self.answer(self.api.start_container(name, None)).await
+        let path = format!("/containers/{}/start", escape(name));
+        Ok(self.post(&path).run().await?)
     }
 }
 
 /// See [`Docker::given_up`].
-fn is_given_up(found: &ContainerInspectResponse, network: &str) -> bool {
-    let state = found.state.as_ref();
-    let error = state.and_then(|state| state.error.as_deref());
-    let networks = found.network_settings.as_ref();
-    let networks = networks.and_then(|settings| settings.networks.as_ref());
-    let on_ours = networks.is_some_and(|networks| networks.contains_key(network));
-    let because_of_us = error.is_some_and(|error| {
-        let network_was_gone = error.starts_with("network ") && error.ends_with(" not found");
-        (on_ours && network_was_gone) || OUR_WORDS.iter().any(|ours| error.contains(ours))
-    });
-    let began = state.and_then(|state| state.started_at.as_deref());
-    let ran = began.is_some_and(|began| !began.is_empty() && !began.starts_with(NEVER));
-    let host = found.host_config.as_ref();
-    let policy = host.and_then(|host| host.restart_policy.as_ref()?.name);
-    let again = matches!(
-        policy,
-        Some(
-            RestartPolicyNameEnum::ALWAYS
-                | RestartPolicyNameEnum::UNLESS_STOPPED
-                | RestartPolicyNameEnum::ON_FAILURE
-        )
-    );
+fn is_given_up(found: &ContainerDetails, network: &str) -> bool {
+    let Some(state) = &found.state else {
+        return false;
+    };
+    let error = &state.error;
+    let on_ours = found.network_settings.networks.contains_key(network);
+    let network_was_gone = error.starts_with("network ") && error.ends_with(" not found");
+    let because_of_us =
+        (on_ours && network_was_gone) || OUR_WORDS.iter().any(|ours| error.contains(ours));
+    let ran = !state.started_at.is_empty() && !state.started_at.starts_with(NEVER);
+    let again = RESTARTING.contains(&found.host_config.restart_policy.name.as_str());
     because_of_us && ran && again
 }

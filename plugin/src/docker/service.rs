@@ -3,11 +3,12 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use bollard::models::{ContainerUpdateBody, RestartPolicy, RestartPolicyNameEnum};
-use bollard::query_parameters::StopContainerOptionsBuilder;
+use serde_json::json;
 use weft_api::types::is_engine_id;
 
-use super::{Docker, DockerError};
+use super::model::ContainerDetails;
+use super::restart::RESTARTING;
+use super::{Docker, DockerError, escape};
 
 /// What such a container was started with.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,40 +62,31 @@ impl Docker {
     /// # Errors
     /// The daemon does not answer, or there is no such container.
     pub(crate) async fn hosts_file(&self, name: &str) -> Result<HostsFile, DockerError> {
-        let found = self.answer(self.api.inspect_container(name, None)).await?;
-        let config = found.config.unwrap_or_default();
-        let path = found.hosts_path.filter(|path| !path.is_empty());
-        let path = path.map(PathBuf::from);
-        let path = path.ok_or_else(|| DockerError::Incomplete {
-            name: name.to_owned(),
-            field: "path of /etc/hosts",
-        })?;
-        let id = found.id.filter(|id| !id.is_empty());
-        let is_its = id.is_some_and(|id| path.ancestors().skip(1).any(|dir| dir.ends_with(&id)));
+        let found: ContainerDetails = self.details(name).read().await?;
+        if found.hosts_path.is_empty() {
+            return Err(DockerError::Incomplete {
+                name: name.to_owned(),
+                field: "path of /etc/hosts",
+            });
+        }
+        let (id, path) = (found.id, PathBuf::from(found.hosts_path));
+        let is_its = !id.is_empty() && path.ancestors().skip(1).any(|dir| dir.ends_with(&id));
         Ok(HostsFile {
             is_own: is_its || is_of_a_container(&path),
             path,
-            hostname: config.hostname.unwrap_or_default(),
-            domain: config.domainname.unwrap_or_default(),
+            hostname: found.config.hostname,
+            domain: found.config.domain,
         })
     }
 
     /// The container called so; none if there is none.
     pub async fn service(&self, name: &str) -> Result<Option<Service>, DockerError> {
-        let found = self.look_up(self.api.inspect_container(name, None)).await?;
-        let Some(found) = found else {
-            return Ok(None);
-        };
-        let policy = found.host_config.and_then(|config| config.restart_policy);
-        let policy = policy.and_then(|policy| policy.name);
-        Ok(Some(Service {
-            running: found.state.and_then(|state| state.running) == Some(true),
-            restart: policy.map_or_else(String::new, |policy| policy.to_string()),
-            variables: found
-                .config
-                .and_then(|config| config.env)
-                .unwrap_or_default(),
-            arguments: found.args.unwrap_or_default(),
+        let found = self.details(name).find::<ContainerDetails>().await?;
+        Ok(found.map(|found| Service {
+            running: found.state.is_some_and(|state| state.running),
+            restart: found.host_config.restart_policy.name,
+            variables: found.config.env,
+            arguments: found.args,
         }))
     }
 
@@ -103,15 +95,12 @@ impl Docker {
     /// # Errors
     /// The daemon does not answer, or there is no such container.
     pub async fn set_restart(&self, name: &str, restart: &str) -> Result<(), DockerError> {
-        let change = ContainerUpdateBody {
-            restart_policy: Some(RestartPolicy {
-                name: restart.parse().ok().or(Some(RestartPolicyNameEnum::NO)),
-                maximum_retry_count: None,
-            }),
-            ..ContainerUpdateBody::default()
-        };
-        let updated = self.api.update_container(name, change);
-        self.answer(updated).await.map(drop)
+        // Docker 20.10 gives a container without a policy an empty one.
+        let is_known = restart.is_empty() || RESTARTING.contains(&restart);
+        let policy = if is_known { restart } else { "no" };
+        let change = json!({ "RestartPolicy": { "Name": policy } });
+        let path = format!("/containers/{}/update", escape(name));
+        Ok(self.post(&path).json(&change).run().await?)
     }
 
     /// Ends a container, by force if it takes longer than so many seconds.
@@ -119,9 +108,8 @@ impl Docker {
     /// # Errors
     /// The daemon does not answer, or there is no such container.
     pub async fn stop(&self, name: &str, seconds: i32) -> Result<(), DockerError> {
-        let options = StopContainerOptionsBuilder::new().t(seconds).build();
-        self.answer(self.api.stop_container(name, Some(options)))
-            .await
+        let path = format!("/containers/{}/stop?t={seconds}", escape(name));
+        Ok(self.post(&path).run().await?)
     }
 }
 

@@ -10,12 +10,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use bollard::models::{Ipam, IpamConfig, Network, NetworkCreateRequest};
 use tokio::time::timeout;
 use tracing::info;
 use weft_api::{CallError, Client};
 
 use super::{DRIVER, is_our_driver};
+use crate::docker::model::Network;
 use crate::docker::{Docker, DockerError};
 
 /// Its default name.
@@ -43,13 +43,11 @@ struct Candidate {
 
 impl Candidate {
     async fn of(docker: &Docker, network: Network) -> Result<Self, DockerError> {
-        let id = network.id.unwrap_or_default();
-        let config = network.ipam.and_then(|ipam| ipam.config);
-        let config = config.unwrap_or_default();
+        let (id, config) = (network.id, network.ipam.config);
         let chosen = config.len() != 1
-            || network.internal == Some(true)
-            || network.options.is_some_and(|options| !options.is_empty())
-            || network.labels.is_some_and(|labels| !labels.is_empty());
+            || network.internal
+            || !network.options.is_empty()
+            || !network.labels.is_empty();
         Ok(Self {
             used: docker.is_network_used(&id).await?,
             subnet: { config.into_iter() }
@@ -75,17 +73,13 @@ pub(super) async fn put_right(docker: &Docker, router: &Client, name: &str) -> a
     let wanted = subnet.to_string();
     let (mut ours, mut foreign) = (Vec::new(), None);
     for network in docker.networks_called(name).await? {
-        match network.driver.as_deref() {
-            Some(driver) if is_our_driver(driver) => {
-                ours.push(Candidate::of(docker, network).await?);
-            }
-            driver => {
-                let driver = driver.unwrap_or_default();
-                let id = network.id.as_deref().unwrap_or_default();
-                foreign = Some(anyhow!(
-                    "there is a network of that name of the driver {driver}: remove it with `docker network rm {id}` if nobody needs it, or make one for weft under another name with `docker network create -d {DRIVER} --ipam-driver {DRIVER} NAME`"
-                ));
-            }
+        if is_our_driver(&network.driver) {
+            ours.push(Candidate::of(docker, network).await?);
+        } else {
+            let Network { driver, id, .. } = network;
+            foreign = Some(anyhow!(
+                "there is a network of that name of the driver {driver}: remove it with `docker network rm {id}` if nobody needs it, or make one for weft under another name with `docker network create -d {DRIVER} --ipam-driver {DRIVER} NAME`"
+            ));
         }
     }
     // The one that stays comes first.
@@ -104,7 +98,7 @@ pub(super) async fn put_right(docker: &Docker, router: &Client, name: &str) -> a
     }
     let id = match &*left {
         [] => {
-            let id = docker.create_network(request(name, wanted)).await?;
+            let id = docker.create_network(name, DRIVER, subnet).await?;
             info!(%subnet, "Docker has the network {name}");
             id
         }
@@ -130,23 +124,6 @@ pub(super) async fn put_right(docker: &Docker, router: &Client, name: &str) -> a
     Ok(())
 }
 
-fn request(name: &str, subnet: String) -> NetworkCreateRequest {
-    let config = IpamConfig {
-        subnet: Some(subnet),
-        ..IpamConfig::default()
-    };
-    NetworkCreateRequest {
-        name: name.to_owned(),
-        driver: Some(DRIVER.to_owned()),
-        ipam: Some(Ipam {
-            driver: Some(DRIVER.to_owned()),
-            config: Some(vec![config]),
-            ..Ipam::default()
-        }),
-        ..NetworkCreateRequest::default()
-    }
-}
-
 /// Has Docker forget all networks of that name, as far as they are this plugin's.
 ///
 /// # Errors
@@ -158,8 +135,8 @@ pub async fn remove_docker_network(name: &str, socket: &Path) -> anyhow::Result<
             opened => opened?,
         };
         for network in docker.networks_called(name).await? {
-            if let (Some(DRIVER), Some(id)) = (network.driver.as_deref(), &network.id) {
-                docker.remove_network(id).await?;
+            if network.driver == DRIVER {
+                docker.remove_network(&network.id).await?;
             }
         }
         Ok(())

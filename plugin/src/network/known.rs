@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 
-use bollard::models::Network;
 use tracing::{info, warn};
 use weft_api::types::{self, JoinNetwork};
 use weft_api::{Cidr, Client, ContainerId};
@@ -15,6 +14,7 @@ use weft_api::{Cidr, Client, ContainerId};
 use super::network_options::{NetworkOptions, USER_PREFIX, user};
 use super::{PluginError, Role, is_our_driver};
 use crate::docker::Docker;
+use crate::docker::model::Network;
 
 /// Compares; `missing` is what Docker did not have the last time, and the answer what it does not have now.
 pub(super) async fn look(
@@ -27,9 +27,9 @@ pub(super) async fn look(
     let mut there = BTreeSet::new();
     let mut networks = docker.networks(is_our_driver).await?;
     // Those of a swarm, which a manager lists wherever they are, the plugin that Docker itself runs looks after.
-    networks.retain(|network| network.scope.as_deref() != Some("swarm"));
+    networks.retain(|network| network.scope != "swarm");
     for network in networks {
-        let Ok(id) = user(network.id.as_deref().unwrap_or_default(), Role::Host) else {
+        let Ok(id) = user(&network.id, Role::Host) else {
             continue;
         };
         if !known.contains(&id) {
@@ -64,12 +64,9 @@ async fn tell(
     id: &ContainerId,
     default: &types::Network,
 ) -> Result<(), PluginError> {
-    let options = network.options.iter().flatten();
+    let options = network.options.iter();
     let options = NetworkOptions::read(options.map(|(name, value)| (&**name, &**value)))?;
-    let subnets = network
-        .ipam
-        .iter()
-        .flat_map(|ipam| ipam.config.iter().flatten());
+    let subnets = network.ipam.config.iter();
     let subnets = subnets.filter_map(|config| config.subnet.as_deref()?.parse::<Cidr>().ok());
     // As dockerd told of them when it made the network: those of IPv4 first.
     let first = subnets.min_by_key(|subnet| subnet.addr().is_ipv6());

@@ -15,6 +15,7 @@ use weft_api::types::Network;
 
 use super::options::show_address;
 use super::{Body, Proxy, ProxyError, RUNTIME, full};
+use crate::docker::{DaemonError, model};
 use crate::network::is_our_driver;
 use crate::runtime::bundle::{NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, refuses, wanted_cidr};
 use crate::runtime::resolv_conf::{self, search_domains};
@@ -65,13 +66,16 @@ impl Proxy {
             return Ok(Share::All);
         };
         let path = format!("/networks/{segment}");
-        let (status, found) = self.daemon.ask(Method::GET, &path).await?;
-        let driver = found["Driver"].as_str().unwrap_or_default();
-        Ok(if status.is_success() && is_our_driver(driver) {
-            Share::Names
-        } else {
-            Share::All
-        })
+        match self
+            .daemon
+            .call(Method::GET, &path)
+            .read::<model::Network>()
+            .await
+        {
+            Ok(found) if is_our_driver(&found.driver) => Ok(Share::Names),
+            Ok(_) | Err(DaemonError::Refused { .. }) => Ok(Share::All),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Has Docker's own resolver, which the container asks, ask weft's. A container that Docker puts on the

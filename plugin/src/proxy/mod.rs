@@ -16,8 +16,8 @@
 //! creating a container that wants the network needs the router, and says so within seconds.
 
 mod create;
-mod daemon;
 pub mod held_socket;
+mod info;
 mod listener;
 mod opening;
 mod options;
@@ -30,9 +30,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
-use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, UPGRADE};
 use hyper::service::service_fn;
@@ -45,14 +43,12 @@ use tokio::sync::Semaphore;
 use tracing::{debug, info, warn};
 use weft_api::{CallError, Client, routes};
 
-pub use daemon::{Daemon, DaemonError};
+use crate::docker::{Body, full};
+pub use crate::docker::{Daemon, DaemonError};
 use held_socket::{HeldSocket, Loss};
 use listener::Stream;
 pub use listener::{Endpoint, Listener, TlsFiles};
 pub use options::{CreateOptions, HostNames};
-
-/// What goes through in either direction.
-type Body = BoxBody<Bytes, hyper::Error>;
 
 /// Why a request is not passed on.
 #[derive(Debug, Error)]
@@ -301,13 +297,6 @@ async fn join(
     let (mut caller, mut daemon) = (TokioIo::new(caller), TokioIo::new(daemon));
     copy_bidirectional(&mut caller, &mut daemon).await?;
     Ok(())
-}
-
-/// A body that is here already.
-fn full(bytes: impl Into<Bytes>) -> Body {
-    Full::new(bytes.into())
-        .map_err(|never| match never {})
-        .boxed()
 }
 
 /// Says no in the way dockerd does, which clients show.

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use bollard::models::ContainerInspectResponse;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
@@ -13,7 +12,8 @@ use weft_net::netns::NetNs;
 use super::create::MARK;
 use super::{Body, Proxy, ProxyError};
 use crate::attach::{AttachOptions, attach_found};
-use crate::docker;
+use crate::docker::model::ContainerDetails;
+use crate::docker::{self, DaemonError};
 use crate::runtime::bundle::{
     NO_MULTICAST_ROUTE, addresses, is_on, network, network_wanted_by, wanted_cidr,
 };
@@ -42,21 +42,18 @@ impl Proxy {
     }
 
     /// What Docker says of a container, if it is there and was marked.
-    async fn look_for_mark(
-        &self,
-        name: &str,
-    ) -> Result<Option<ContainerInspectResponse>, ProxyError> {
+    async fn look_for_mark(&self, name: &str) -> Result<Option<ContainerDetails>, ProxyError> {
         let path = format!("/containers/{name}/json");
-        let (status, found) = self.daemon.ask(Method::GET, &path).await?;
-        if !status.is_success() {
-            return Ok(None);
+        match self
+            .daemon
+            .call(Method::GET, &path)
+            .read::<ContainerDetails>()
+            .await
+        {
+            Ok(found) if found.config.labels.contains_key(MARK) => Ok(Some(found)),
+            Ok(_) | Err(DaemonError::Refused { .. }) => Ok(None),
+            Err(error) => Err(error.into()),
         }
-        let found: ContainerInspectResponse =
-            serde_json::from_value(found).map_err(ProxyError::Answer)?;
-        let config = found.config.as_ref();
-        let labels = config.and_then(|c| c.labels.as_ref());
-        let marked = labels.is_some_and(|labels| labels.contains_key(MARK));
-        Ok(marked.then_some(found))
     }
 
     async fn attach_marked(&self, name: &str) -> Result<(), ProxyError> {
@@ -66,7 +63,9 @@ impl Proxy {
         };
         if let Err(error) = self.attach(name, found).await {
             let kill = format!("/containers/{name}/kill");
-            if let Err(error) = self.daemon.ask(Method::POST, &kill).await {
+            let killed = self.daemon.call(Method::POST, &kill).run().await;
+            // Docker refuses to kill a container that has ended by itself.
+            if let Err(error @ DaemonError::Failed(_)) = killed {
                 warn!(container = name, %error, "a container runs without its network");
             }
             return Err(error.into());
@@ -74,9 +73,8 @@ impl Proxy {
         Ok(())
     }
 
-    async fn attach(&self, name: &str, found: ContainerInspectResponse) -> anyhow::Result<()> {
-        let env = found.config.as_ref().and_then(|c| c.env.clone());
-        let env = env.unwrap_or_default();
+    async fn attach(&self, name: &str, found: ContainerDetails) -> anyhow::Result<()> {
+        let env = found.config.env.clone();
         let addresses = addresses(wanted_cidr(env.iter().map(String::as_str)))?;
         let mut wanted = env.iter().filter_map(|entry| network_wanted_by(entry));
         let network = network(wanted.next_back())?;

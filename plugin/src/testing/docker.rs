@@ -56,7 +56,6 @@ impl FakeDocker {
             .route("/networks/{id}", delete(remove_network))
             .route("/events", get(events))
             .with_state(Arc::clone(&contents));
-        let routes = routes.clone().nest("/v1.41", routes);
         let dir = TempDir::new().unwrap();
         let socket = dir.path().join("docker.sock");
         let listener = UnixListener::bind(&socket).unwrap();

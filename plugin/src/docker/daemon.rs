@@ -1,0 +1,133 @@
+//! The way to dockerd: one connection for each request.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use bytes::Bytes;
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use thiserror::Error;
+use tokio::net::UnixStream;
+
+/// The body of a request or a response: our own, or one that is passed on.
+pub(crate) type Body = BoxBody<Bytes, hyper::Error>;
+
+/// Where dockerd is: its unix socket.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Daemon(pub PathBuf);
+
+/// Why a request to dockerd failed.
+#[derive(Debug, Error)]
+pub enum DaemonError {
+    /// It answered with an error.
+    #[error("Docker answered {request} with {status}: {message}")]
+    Refused {
+        /// Method and path.
+        request: String,
+        /// The status of the answer.
+        status: StatusCode,
+        /// The reason, in Docker's words.
+        message: String,
+    },
+    /// There is no answer, or none that can be read.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl DaemonError {
+    /// The status of the answer, if dockerd refused.
+    pub(crate) const fn status(&self) -> Option<StatusCode> {
+        match self {
+            Self::Refused { status, .. } => Some(*status),
+            Self::Failed(_) => None,
+        }
+    }
+}
+
+impl Daemon {
+    /// Opens a connection.
+    pub(crate) async fn connect(&self) -> Result<UnixStream, DaemonError> {
+        let connected = UnixStream::connect(&self.0).await;
+        connected.map_err(|error| DaemonError::Failed(unreachable(self, &error)))
+    }
+
+    /// Sends a request and waits for the head of the answer. Dropping the answer ends the connection.
+    pub(crate) async fn send(
+        &self,
+        request: Request<Body>,
+    ) -> Result<Response<Incoming>, DaemonError> {
+        let stream = self.connect().await?;
+        let broken = |error| self.broke_off(error);
+        let mut client = http1::Builder::new();
+        let handshake = client
+            .preserve_header_case(true)
+            .handshake(TokioIo::new(stream));
+        let (mut sender, connection) = handshake.await.map_err(broken)?;
+        tokio::spawn(async move {
+            if let Err(error) = connection.with_upgrades().await {
+                tracing::debug!(%error, "a connection to Docker ended");
+            }
+        });
+        sender.send_request(request).await.map_err(broken)
+    }
+
+    pub(super) fn broke_off(&self, error: hyper::Error) -> DaemonError {
+        // hyper's own message leaves out the cause.
+        let error = anyhow::Error::new(error);
+        DaemonError::Failed(format!("Docker on {self} broke off: {error:#}"))
+    }
+}
+
+impl FromStr for Daemon {
+    type Err = DaemonError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let path = text
+            .strip_prefix("unix://")
+            .filter(|path| path.starts_with('/'));
+        let no_address = || {
+            DaemonError::Failed(format!(
+                "{text:?} is no address of Docker: give unix:///PATH"
+            ))
+        };
+        path.map(|path| Self(path.into())).ok_or_else(no_address)
+    }
+}
+
+impl From<&Path> for Daemon {
+    fn from(socket: &Path) -> Self {
+        Self(socket.to_owned())
+    }
+}
+
+impl std::fmt::Display for Daemon {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.display().fmt(f)
+    }
+}
+
+/// What is wrong where nobody opens.
+fn unreachable(daemon: &Daemon, source: &io::Error) -> String {
+    let kind = source.kind();
+    if matches!(kind, ErrorKind::NotFound | ErrorKind::ConnectionRefused) {
+        format!("dockerd is not running: nobody answers on {daemon}")
+    } else if kind == ErrorKind::PermissionDenied {
+        format!(
+            "no permission to open {daemon}: run this as root, or as a member of the socket's group"
+        )
+    } else {
+        format!("cannot reach Docker on {daemon}: {source}")
+    }
+}
+
+/// A body that is here already.
+pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
+    Full::new(bytes.into())
+        .map_err(|never| match never {})
+        .boxed()
+}

@@ -1,0 +1,141 @@
+//! Docker's answers, with only the fields that weft reads.
+//!
+//! States and kinds are strings, so that one that a later Docker adds does not spoil a whole answer.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+/// Declares structs, each field with its key in JSON. A field that is missing or `null` has its default value.
+macro_rules! objects {
+    ($($(#[$doc:meta])* struct $name:ident { $($field:ident: $type:ty = $key:literal,)+ })+) => {$(
+        $(#[$doc])*
+        #[derive(Debug, Default, Deserialize)]
+        pub(crate) struct $name {$(
+            #[serde(rename = $key, default, deserialize_with = "or_default")]
+            pub(crate) $field: $type,
+        )+}
+    )+};
+}
+
+objects! {
+    /// `GET /info`.
+    struct Info {
+        runtimes: BTreeMap<String, Value> = "Runtimes",
+        default_runtime: String = "DefaultRuntime",
+        root: Option<PathBuf> = "DockerRootDir",
+    }
+
+    /// An item of `GET /containers/json`.
+    struct ContainerSummary {
+        id: Option<String> = "Id",
+        names: Vec<String> = "Names",
+        state: String = "State",
+        status: String = "Status",
+        network_settings: NetworkSettings = "NetworkSettings",
+    }
+
+    /// `GET /containers/ID/json`.
+    struct ContainerDetails {
+        id: String = "Id",
+        name: String = "Name",
+        args: Vec<String> = "Args",
+        hosts_path: String = "HostsPath",
+        state: Option<State> = "State",
+        config: Config = "Config",
+        host_config: HostConfig = "HostConfig",
+        network_settings: NetworkSettings = "NetworkSettings",
+    }
+
+    struct State {
+        running: bool = "Running",
+        pid: i64 = "Pid",
+        error: String = "Error",
+        started_at: String = "StartedAt",
+        health: Health = "Health",
+    }
+
+    struct Health {
+        status: String = "Status",
+    }
+
+    struct Config {
+        hostname: String = "Hostname",
+        domain: String = "Domainname",
+        env: Vec<String> = "Env",
+        labels: BTreeMap<String, String> = "Labels",
+    }
+
+    struct HostConfig {
+        restart_policy: RestartPolicy = "RestartPolicy",
+    }
+
+    struct RestartPolicy {
+        name: String = "Name",
+    }
+
+    struct NetworkSettings {
+        sandbox_key: String = "SandboxKey",
+        networks: BTreeMap<String, EndpointSettings> = "Networks",
+    }
+
+    /// A container on one network. What is plain JSON here is only handed back to Docker.
+    struct EndpointSettings {
+        network_id: String = "NetworkID",
+        endpoint_id: String = "EndpointID",
+        mac: String = "MacAddress",
+        ipv4: String = "IPAddress",
+        ipv4_prefix: i64 = "IPPrefixLen",
+        ipv6: String = "GlobalIPv6Address",
+        ipv6_prefix: i64 = "GlobalIPv6PrefixLen",
+        aliases: Vec<String> = "Aliases",
+        ipam_config: Value = "IPAMConfig",
+        links: Value = "Links",
+        driver_opts: Value = "DriverOpts",
+    }
+
+    /// `GET /networks/ID`, or an item of `GET /networks`. `POST /networks/create` answers with the id alone.
+    struct Network {
+        id: String = "Id",
+        name: String = "Name",
+        driver: String = "Driver",
+        scope: String = "Scope",
+        internal: bool = "Internal",
+        ipam: Ipam = "IPAM",
+        options: BTreeMap<String, String> = "Options",
+        labels: BTreeMap<String, String> = "Labels",
+    }
+
+    struct Ipam {
+        config: Vec<IpamConfig> = "Config",
+    }
+
+    struct IpamConfig {
+        subnet: Option<String> = "Subnet",
+    }
+
+    /// `GET /plugins/NAME/json`.
+    struct Plugin {
+        enabled: bool = "Enabled",
+    }
+
+    /// A line of `GET /events`.
+    struct EventMessage {
+        kind: String = "Type",
+        action: String = "Action",
+        actor: Actor = "Actor",
+    }
+
+    struct Actor {
+        id: String = "ID",
+        attributes: BTreeMap<String, String> = "Attributes",
+    }
+}
+
+fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}
