@@ -31,7 +31,7 @@ weft_() {
   SETTLE=3
 }
 
-# Both ends are connected, and rings born apart have met.
+# Both ends are connected, and their address rings are merged.
 weft_waits() {
   local i
   for i in $(seq 100); do

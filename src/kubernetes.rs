@@ -37,7 +37,7 @@ use view::Mirrored;
 pub(crate) use view::{Kind, View};
 
 /// How long a pod that is being made waits for what the API server says of it; its caller waits a little longer.
-const POD_PATIENCE: Duration = Duration::from_secs(5);
+const POD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Changes within this time are written to the disk together.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// Updates that may wait for their turn.
@@ -158,7 +158,7 @@ async fn labels(
             format!("it is not known which network policies are about the pod {pod}: {why}");
         Failure::unavailable(error).hint("`weft status` says what is wrong; the pod is tried again")
     };
-    let known = timeout(POD_PATIENCE, view.wait_for(View::has_policies));
+    let known = timeout(POD_TIMEOUT, view.wait_for(View::has_policies));
     let is_known = known.await.is_ok();
     if !is_known {
         let why = view
@@ -170,7 +170,7 @@ async fn labels(
         return Ok(Some(labels.clone()));
     }
     let path = pod.path().map_err(|why| refused(why.to_owned()))?;
-    let asked = timeout(POD_PATIENCE / 2, client.get::<Pod>(&path)).await;
+    let asked = timeout(POD_TIMEOUT / 2, client.get::<Pod>(&path)).await;
     match asked {
         Ok(Ok(found)) if pod.is(&found) => Ok(Some(pod::labels(&found))),
         Ok(Ok(_)) => Err(refused("another pod has its name by now".to_owned())),

@@ -258,7 +258,7 @@ fn data_path(registry: &mut Registry, counters: &Counters) {
         (
             "questions_answered",
             "ARP requests and neighbour solicitations answered for containers of other hosts",
-            &counters.questions_answered,
+            &counters.arp_replies,
         ),
         (
             "datagrams_sent",
@@ -273,17 +273,17 @@ fn data_path(registry: &mut Registry, counters: &Counters) {
         (
             "frames_split",
             "Frames that went in pieces, being too long for a path",
-            &counters.frames_split,
+            &counters.frames_fragmented,
         ),
         (
             "frames_joined",
             "Frames that came in pieces",
-            &counters.frames_joined,
+            &counters.frames_reassembled,
         ),
         (
             "trains_refused",
             "Times datagrams meant for one system call had to be sent one by one",
-            &counters.trains_refused,
+            &counters.gso_fallbacks,
         ),
     ] {
         counter(registry, name, help, read(value));

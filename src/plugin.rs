@@ -137,7 +137,7 @@ fn listen(path: &Path) -> anyhow::Result<(UnixListener, u64)> {
     fs::rename(&fresh, path)?;
     // The driver's own name says enough, to every release of weft.
     if !has_drivers_name(path) {
-        own_socket::vouch(path)?;
+        own_socket::mark_as_ours(path)?;
     }
     Ok((listener, number))
 }
@@ -148,7 +148,7 @@ fn is_plugins(path: &Path) -> bool {
     is_socket && (has_drivers_name(path) || own_socket::is_own(path) || is_left_over(path))
 }
 
-/// Whether a socket is where dockerd looks for plugins, and nobody listens on it. Releases that vouched for none left such.
+/// Whether a socket is where dockerd looks for plugins, and nobody listens on it. Releases that marked none left such.
 fn is_left_over(path: &Path) -> bool {
     // There, or in a folder for the one plugin.
     let mut folders = path.ancestors().skip(1).take(2);

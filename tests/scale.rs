@@ -61,7 +61,7 @@ const REST: Duration = Duration::from_secs(15);
 /// How long after the last one is there it begins.
 const SETTLE: Duration = Duration::from_secs(10);
 /// How long a lab of many hosts may take to know itself.
-const PATIENCE: Duration = Duration::from_secs(120);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How many routers go and come back, and how long they are given: with 50 routers that is one in a
 /// hundred a minute, several times over.
 const GOINGS: u16 = 2;
@@ -229,7 +229,7 @@ impl Row {
 fn sees_all(lab: &Lab, peers: u16) {
     let links = usize::from(peers) * usize::from(peers - 1);
     for host in (1..=peers).map(host) {
-        eventually("each host sees the whole mesh", PATIENCE, || {
+        eventually("each host sees the whole mesh", CONVERGENCE_TIMEOUT, || {
             let report = lab.report(&host);
             let seen = report.router.peers.iter().flat_map(|peer| &peer.links);
             let seen = seen.filter(|link| link.established).count();
@@ -285,7 +285,7 @@ fn new_name(lab: &Lab, peers: u16) -> Duration {
     let words = ["weft", "dns-add", "10.99.0.1", "--name", "fresh"];
     lab.ok("host1", &words);
     for host in (2..=peers).map(host) {
-        eventually("the name is known", PATIENCE, || {
+        eventually("the name is known", CONVERGENCE_TIMEOUT, || {
             let found = lab.exec(&host, &["weft", "dns-lookup", "fresh"]);
             let is_there = found.printed.trim() == "10.99.0.1";
             ensure(is_there, format!("{host}: {found:?}"))
@@ -304,14 +304,14 @@ fn come_back(lab: &Lab, peers: u16, n: u16) -> Duration {
         peers.iter().any(|peer| peer.nickname == name)
     };
     for other in &others {
-        eventually("it is gone", PATIENCE, || {
+        eventually("it is gone", CONVERGENCE_TIMEOUT, || {
             ensure(!has(other, &back), format!("{other} still has {back}"))
         });
     }
     let began = Instant::now();
     lab.ok(&back, &["weft", "launch", "--resume"]);
     for other in &others {
-        eventually("it is there", PATIENCE, || {
+        eventually("it is there", CONVERGENCE_TIMEOUT, || {
             ensure(has(other, &back), format!("{other} does not have {back}"))
         });
     }

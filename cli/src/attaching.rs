@@ -23,7 +23,7 @@ impl Caller {
             name: args.name,
             multicast_route: !args.no_multicast_route,
             dns: !args.without_dns,
-            patience: args.timeout,
+            timeout: args.timeout,
             network: args.network,
             labels: args.labels.into_iter().collect(),
             bandwidth: args.bandwidth,

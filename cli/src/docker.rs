@@ -36,11 +36,11 @@ pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
         return restored(&proxy, current.as_deref(), before);
     }
     // Only a router starts a proxy, so without one there is nothing to wait for.
-    let patience = match UnixStream::connect(router).await {
+    let timeout = match UnixStream::connect(router).await {
         Ok(_) => PROXY_TIMEOUT,
         Err(_) => Duration::ZERO,
     };
-    if let Err(error) = listens(&proxy, patience).await {
+    if let Err(error) = listens(&proxy, timeout).await {
         let proxy = proxy.display();
         bail!(match error.kind() == ErrorKind::PermissionDenied {
             true => format!(
@@ -61,13 +61,13 @@ pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
 }
 
 /// Whether somebody listens there, or does in a moment: the proxy of a router that was just started.
-async fn listens(proxy: &Path, patience: Duration) -> io::Result<()> {
+async fn listens(proxy: &Path, timeout: Duration) -> io::Result<()> {
     let begin = Instant::now();
     loop {
         match UnixStream::connect(proxy).await {
             Ok(_) => return Ok(()),
             Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(error),
-            Err(error) if begin.elapsed() >= patience => return Err(error),
+            Err(error) if begin.elapsed() >= timeout => return Err(error),
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }

@@ -101,16 +101,16 @@ fn invitation(router: &Router) -> String {
     format!("on other hosts{with}: weft launch {host}{port}")
 }
 
-/// The report when a condition holds, or when patience is over.
+/// The report when a condition holds, or when the time is over.
 pub(crate) async fn until(
     client: &Client,
-    patience: Duration,
+    timeout: Duration,
     holds: impl Fn(&Router) -> bool,
 ) -> Called<Report> {
     let begin = Instant::now();
     loop {
         let report = client.status().await?;
-        if holds(&report.router) || begin.elapsed() >= patience {
+        if holds(&report.router) || begin.elapsed() >= timeout {
             return Ok(report);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

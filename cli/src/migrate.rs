@@ -211,7 +211,7 @@ impl Caller {
             self.explain(&["this host is in Weave Net's network alone again".to_owned()]);
             return Ok(());
         };
-        host::give_back(&self.client, &record).await?;
+        host::release(&self.client, &record).await?;
         settings::remove()?;
         let docker = Docker::open_at(DOCKER_SOCKET.as_ref()).await?;
         docker

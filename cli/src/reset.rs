@@ -83,7 +83,7 @@ async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Result<Vec<Str
     let is_alone = !links.is_ok_and(|links| links.iter().any(|link| link.peer.is_some()));
     let note = match client.reset_prepare().await {
         Ok(handed) => match handed.heir {
-            Some(heir) => format!("this peer's addresses belong to {heir} from here on"),
+            Some(owner) => format!("this peer's addresses belong to {owner} from here on"),
             None if is_alone => "no peer was there to take this peer's addresses".to_owned(),
             None => "this peer had no addresses that others could take".to_owned(),
         },
@@ -186,9 +186,9 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     }
     masquerade::remove().await?;
     for (table, look) in [
-        (weft_policy::TABLE, weft_policy::LOOK),
-        (weft_gateway::TABLE, weft_gateway::LOOK),
-        (weft_service::TABLE, weft_service::LOOK),
+        (weft_policy::TABLE, weft_policy::LIST_COMMAND),
+        (weft_gateway::TABLE, weft_gateway::LIST_COMMAND),
+        (weft_service::TABLE, weft_service::LIST_COMMAND),
     ] {
         if ruleset::print(look).await.is_some() {
             let removed = ruleset::remove(table).await;

@@ -80,7 +80,7 @@ impl Batch {
         match (Split::new(len, room), buffer.get_mut(..len)) {
             (Some(split), Some(whole)) => {
                 write(whole);
-                add(&shared.counters.frames_split, 1);
+                add(&shared.counters.frames_fragmented, 1);
                 let number = shared.splits.fetch_add(1, Ordering::Relaxed);
                 for (header, at) in split.pieces(number) {
                     let piece = whole.get(at).unwrap_or_default();
@@ -138,7 +138,7 @@ impl Batch {
         let sent = send_train(&shared.socket, train, self.size, way);
         add(&shared.counters.datagrams_sent, sent.datagrams);
         if sent.singly {
-            add(&shared.counters.trains_refused, 1);
+            add(&shared.counters.gso_fallbacks, 1);
         }
         if sent.too_long > 0 {
             let counters = &shared.counters;

@@ -308,7 +308,7 @@ impl<'a> Loop<'a> {
     fn answer(&self, tap: &Tap, answer: &Answer) {
         let counters = &self.shared.counters;
         match tap.send(&NO_OFFLOAD, answer.bytes()) {
-            Ok(()) => add(&counters.questions_answered, 1),
+            Ok(()) => add(&counters.arp_replies, 1),
             Err(_) => counters.drop(DropReason::TapFull, 1),
         }
     }

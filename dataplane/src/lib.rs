@@ -164,12 +164,12 @@ pub struct Counters {
     pub frames_injected: AtomicU64,
     /// Frames that were passed on from one peer to another.
     pub frames_relayed: AtomicU64,
-    /// Questions who has an address that we answered.
-    pub questions_answered: AtomicU64,
+    /// ARP requests and neighbour solicitations that we answered.
+    pub arp_replies: AtomicU64,
     /// Frames that went in pieces, being too long for a path.
-    pub frames_split: AtomicU64,
+    pub frames_fragmented: AtomicU64,
     /// Frames that came in pieces.
-    pub frames_joined: AtomicU64,
+    pub frames_reassembled: AtomicU64,
     /// Bytes of `frames_captured`.
     pub bytes_captured: AtomicU64,
     /// Bytes of `frames_injected`.
@@ -179,7 +179,7 @@ pub struct Counters {
     /// Datagrams that came.
     pub datagrams_received: AtomicU64,
     /// Datagrams meant to be sent in one call, which had to be sent one by one.
-    pub trains_refused: AtomicU64,
+    pub gso_fallbacks: AtomicU64,
     drops: [AtomicU64; DropReason::ALL.len()],
 }
 

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn it_does_not_go_first_for_short_frames() {
+    fn it_is_not_raised_for_short_frames() {
         let mut boost = PriorityBoost::default();
         assert_eq!(window(&mut boost, 64, 0, true), None);
         assert_eq!(window(&mut boost, 64, 32, true), Some(true));
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn it_does_not_go_first_again_at_once() {
+    fn it_is_not_raised_again_at_once() {
         let mut boost = PriorityBoost::default();
         assert_eq!(window(&mut boost, 32, 32, true), Some(true));
         assert_eq!(window(&mut boost, 1, 1, true), Some(false));

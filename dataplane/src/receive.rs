@@ -133,7 +133,7 @@ impl Loop<'_> {
             Message::Fragment(header, fragment) => {
                 accepts(forwarding, peer)?;
                 if let Some(message) = incoming.push_fragment(header, fragment, now)? {
-                    add(&self.shared.counters.frames_joined, 1);
+                    add(&self.shared.counters.frames_reassembled, 1);
                     self.delivery.message(parse(message)?, peer, forwarding)?;
                 }
                 note_loss(self.shared, incoming, forwarding, now);

@@ -211,10 +211,10 @@ mod tests {
 
     #[test]
     fn labels_of_no_known_kind_are_malformed() {
-        let mut strange = QUERY.to_vec();
-        strange[19] = 0x40;
+        let mut invalid = QUERY.to_vec();
+        invalid[19] = 0x40;
         assert!(matches!(
-            Query::parse(&strange),
+            Query::parse(&invalid),
             Err(QueryError::Malformed(_))
         ));
     }

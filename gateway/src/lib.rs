@@ -17,4 +17,4 @@ mod rules;
 
 pub use candidacy::{Candidacy, HOLD, Own, Rank, Rival};
 pub use object::{Gateway, GatewayError, check};
-pub use rules::{Carried, LOOK, Parts, TABLE, rules};
+pub use rules::{Carried, LIST_COMMAND, Parts, TABLE, rules};

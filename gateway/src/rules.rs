@@ -102,7 +102,7 @@ fn family(addr: IpAddr) -> &'static str {
 /// The table, with its family.
 pub const TABLE: &str = "inet weft_gateway";
 /// The words with which `nft` prints a part of it.
-pub const LOOK: &[&str] = &["list", "chain", "inet", "weft_gateway", "leave"];
+pub const LIST_COMMAND: &[&str] = &["list", "chain", "inet", "weft_gateway", "leave"];
 /// 100 is where source addresses are translated, also by the rules of an exposed host.
 const CHAINS: &str = "\
 add table inet weft_gateway

@@ -95,8 +95,8 @@ impl Cursor {
         }
     }
 
-    /// What to ask next. The server is to end a watch after `patience`.
-    pub(crate) fn question(&self, patience: Duration) -> Question {
+    /// What to ask next. The server is to end a watch after `timeout`.
+    pub(crate) fn question(&self, timeout: Duration) -> Question {
         let version = &self.version;
         let query = match self.next {
             Next::List(Which::Any) => "resourceVersion=0".to_owned(),
@@ -104,7 +104,7 @@ impl Cursor {
             Next::List(Which::Latest) => format!("limit={PAGE}"),
             Next::Watch => format!(
                 "watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={version}",
-                patience.as_secs().max(1)
+                timeout.as_secs().max(1)
             ),
         };
         let query = match self.filter.as_str() {
@@ -196,10 +196,10 @@ mod tests {
     use super::*;
     use crate::Namespace;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
     fn query(cursor: &Cursor) -> String {
-        match cursor.question(PATIENCE) {
+        match cursor.question(WATCH_TIMEOUT) {
             Question::List(query) => format!("list {query}"),
             Question::Watch(query) => {
                 let common = "watch=true&allowWatchBookmarks=true&timeoutSeconds=60&";
@@ -246,7 +246,10 @@ mod tests {
         assert!(matches!(update, Some(Update::Gone(_))));
         let update = heard(&mut cursor, "BOOKMARK", object("9")).unwrap();
         assert!(update.is_none());
-        for error in [ApiError::Broken(String::new()), ApiError::Silent(PATIENCE)] {
+        for error in [
+            ApiError::Broken(String::new()),
+            ApiError::Silent(WATCH_TIMEOUT),
+        ] {
             cursor.failed(&error);
         }
         assert_eq!(

@@ -91,10 +91,10 @@ impl<T: Object> Reflector<T> {
             None => self.client.connect().await?,
         };
         let watch = self.times.watch;
-        let patience = watch - (watch / 3).mul_f64(f64::from(random()) / f64::from(u32::MAX));
-        match self.cursor.question(patience) {
+        let time_limit = watch - (watch / 3).mul_f64(f64::from(random()) / f64::from(u32::MAX));
+        match self.cursor.question(time_limit) {
             Question::List(query) => self.list(&mut connection, query).await?,
-            Question::Watch(query) => self.watch(&mut connection, query, patience).await?,
+            Question::Watch(query) => self.watch(&mut connection, query, time_limit).await?,
         }
         self.connection = Some(connection);
         Ok(())
@@ -125,10 +125,10 @@ impl<T: Object> Reflector<T> {
         &mut self,
         connection: &mut Connection,
         query: String,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<(), ApiError> {
         let mut answer = connection.ask(&format!("{}?{query}", T::PATH)).await?;
-        let (begin, end) = (Instant::now(), patience + self.times.slack);
+        let (begin, end) = (Instant::now(), time_limit + self.times.slack);
         let (mut lines, mut has_begun) = (Lines::default(), false);
         loop {
             let left = end.saturating_sub(begin.elapsed());

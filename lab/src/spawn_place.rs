@@ -5,7 +5,7 @@
 //! parent                 lab be PLACE               lab be PLACE --inside
 //!   | --- starts ----------> | makes namespaces
 //!   |                        | --- starts ---------------> | waits
-//!   | <-- "born PID" --------| ends                        |
+//!   | <-- "spawned PID" -----| ends                        |
 //!   | prepares (links into its network, netns file)        |
 //!   | --- "go" ------------------------------------------> | mounts, spawns places
 //!   | <-- "ready", or "error …" ---------------------------|
@@ -51,7 +51,7 @@ impl Spawned {
         let said = read_line(&mut from)?;
         child.wait().context("cannot wait for a child")?;
         let pid = match said.split_once(' ') {
-            Some(("born", pid)) => pid.parse().context("a process number is none")?,
+            Some(("spawned", pid)) => pid.parse().context("a process number is none")?,
             Some(("error", why)) => bail!("{why}"),
             Some(_) | None => bail!("{place} ended before it was up"),
         };

@@ -52,7 +52,7 @@ fn outside(args: &BeArgs) -> Result<()> {
         .current_dir("/")
         .spawn();
     let child = child.context("cannot start the weft program in new namespaces")?;
-    tell(&format!("born {}", child.id()))
+    tell(&format!("spawned {}", child.id()))
 }
 
 fn inside(args: &BeArgs) -> Result<()> {

@@ -3,7 +3,7 @@
 //! The router's port floods but does not learn, so without an entry every frame to a remote
 //! container would be copied to every local one. The router programs an entry for each remote MAC
 //! it knows. The kind is *externally learned*: it neither ages nor goes away with the router, and
-//! yields to a local container that turns up with the MAC. One for a MAC that somebody vouches for is
+//! yields to a local container that turns up with the MAC. One for a MAC that was registered is
 //! *pinned*: it does not yield, or one frame would take the traffic of a container on another host over.
 //!
 //! What the bridge learned by itself, at the ports of local containers, can be asked for. A container fills

@@ -261,8 +261,8 @@ mod tests {
             let soon = std::time::Duration::from_millis(50);
             assert!(tokio::time::timeout(soon, &mut next).await.is_err());
             netlink.del_link("b").await.unwrap();
-            let patience = std::time::Duration::from_secs(10);
-            let heard = tokio::time::timeout(patience, next).await;
+            let timeout = std::time::Duration::from_secs(10);
+            let heard = tokio::time::timeout(timeout, next).await;
             assert!(heard.unwrap().is_err());
         });
     }

@@ -402,7 +402,7 @@ mod tests {
     use crate::testing;
 
     const TABLE: &str = "inet weft_test";
-    const LOOK: &[&str] = &["list", "chain", "inet", "weft_test", "one"];
+    const LIST_COMMAND: &[&str] = &["list", "chain", "inet", "weft_test", "one"];
 
     /// A table whose map leads to a chain of its own for each port.
     fn parts(ports: &[u16]) -> Parts {
@@ -465,7 +465,7 @@ mod tests {
     #[test]
     fn what_is_ordered_is_there_and_comes_back() {
         testing::in_namespace(async |_, _| {
-            let rules = Ruleset::start(TABLE, LOOK, Duration::ZERO);
+            let rules = Ruleset::start(TABLE, LIST_COMMAND, Duration::ZERO);
             for ports in [&[81, 82][..], &[82, 83], &[83]] {
                 rules.order(|| parts(ports)).in_force().await.unwrap();
                 until(ports).await;
@@ -486,7 +486,7 @@ mod tests {
             rules.order(|| parts(&[84])).in_force().await.unwrap();
             until(&[84]).await;
             rules.order(Parts::new).in_force().await.unwrap();
-            assert_eq!((print(LOOK).await, rules.trouble()), (None, None));
+            assert_eq!((print(LIST_COMMAND).await, rules.trouble()), (None, None));
         });
     }
 
@@ -507,7 +507,7 @@ mod tests {
     #[test]
     fn the_same_order_again_waits_for_nothing() {
         testing::in_namespace(async |_, _| {
-            let rules = Ruleset::start(TABLE, LOOK, Duration::ZERO);
+            let rules = Ruleset::start(TABLE, LIST_COMMAND, Duration::ZERO);
             rules.order(|| parts(&[81])).in_force().await.unwrap();
             let (written, begun) = (nfnetlink::generation(), Instant::now());
             for _ in 0..20 {
@@ -537,7 +537,7 @@ mod tests {
                 .await
                 .unwrap();
             let begun = Instant::now();
-            let rules = Ruleset::start(TABLE, LOOK, Duration::from_secs(1));
+            let rules = Ruleset::start(TABLE, LIST_COMMAND, Duration::from_secs(1));
             rules.order(|| parts(&[82])).in_force().await.unwrap();
             assert!(begun.elapsed() >= Duration::from_secs(1));
             until(&[82]).await;

@@ -74,7 +74,7 @@ async fn adopt_one(
     let addresses = addresses.filter_map(|(addr, prefix)| Cidr::new(addr, prefix).ok());
     let addresses: Vec<_> = addresses.map(AddressSpec::Exact).collect();
     let options = AttachOptions {
-        patience: Some(ADDRESS_TIMEOUT),
+        timeout: Some(ADDRESS_TIMEOUT),
         ..AttachOptions::default()
     };
     let target = Target::Docker(name.to_owned());

@@ -42,8 +42,8 @@ pub struct AttachOptions {
     pub multicast_route: bool,
     /// Whether it gets a name and a way to the resolver.
     pub dns: bool,
-    /// How long to wait for addresses; none = as long as the caller's patience lasts.
-    pub patience: Option<Duration>,
+    /// How long to wait for addresses; none = until the caller gives up.
+    pub timeout: Option<Duration>,
     /// The network it is put on.
     pub network: NetworkKey,
     /// Labels that policies may ask for, beside those that Docker knows; none = as before.
@@ -59,7 +59,7 @@ impl Default for AttachOptions {
             own_names: true,
             multicast_route: true,
             dns: true,
-            patience: None,
+            timeout: None,
             network: NetworkKey::Default,
             labels: BTreeMap::new(),
             bandwidth: None,
@@ -162,7 +162,7 @@ pub async fn attach_found(
         multicast_route: options.multicast_route,
         dns: options.dns,
         names,
-        patience: options.patience,
+        timeout: options.timeout,
         engine_labels: docker.map(|docker| docker.labels.clone()),
         operator_labels: Some(options.labels.clone()).filter(|labels| !labels.is_empty()),
         bandwidth: options.bandwidth,

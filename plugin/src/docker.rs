@@ -163,7 +163,7 @@ impl Docker {
     /// Whether it takes new calls: one that ends goes on with those it has.
     pub async fn is_open(&self) -> bool {
         // Docker answers this whatever it is doing.
-        let ping = self.get("/_ping").timeout(PING_PATIENCE);
+        let ping = self.get("/_ping").timeout(PING_TIMEOUT);
         !matches!(ping.run().await, Err(DaemonError::Failed(_)))
     }
 
@@ -341,7 +341,7 @@ const EVENTS: &[&str] = &[
 ];
 /// Why nobody listens any more.
 pub(crate) const NO_EVENTS: &str = "Docker tells of no more events";
-const PING_PATIENCE: Duration = Duration::from_millis(500);
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 /// How long Docker may take for one answer: it is slow while it starts many containers.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -40,7 +40,7 @@ pub async fn expose(
             let _ = client.remove_names(&records(cidr)).await;
             let _ = client.hide(cidr).await;
         }
-        obtained.give_back().await;
+        obtained.release().await;
         return Err(error);
     }
     Ok(obtained.all)

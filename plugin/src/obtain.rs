@@ -99,7 +99,7 @@ impl<'a> Obtained<'a> {
 
     /// Frees what was not held before: also an address that was on its way to us when we stopped
     /// waiting for it. What cannot be freed stays; the router shows it under the container's id.
-    pub(crate) async fn give_back(&self) {
+    pub(crate) async fn release(&self) {
         let held = self.client.addresses(self.id).await;
         let held = held.unwrap_or_else(|_| self.fresh());
         for cidr in held.iter().filter(|cidr| !self.before.contains(*cidr)) {

@@ -24,6 +24,6 @@ mod shared;
 pub use compile::{Container, Denied, Isolation, Namespaces, Packet, Verdict, Verdicts, compile};
 pub use id::{NameError, PolicyId};
 pub use manifest::{Direction, ManifestError, Policy, Protocol};
-pub use script::{LOOK, Parts, TABLE, script};
+pub use script::{LIST_COMMAND, Parts, TABLE, script};
 pub use selector::Labels;
 pub use shared::{PolicySet, label_keys};

@@ -220,7 +220,7 @@ const fn family(addr: IpAddr) -> &'static str {
 pub const TABLE: &str = "bridge weft_policy";
 
 /// The words with which `nft` tells whether the rules are there: one that is, as long as there are any.
-pub const LOOK: &[&str] = &["list", "chain", "bridge", "weft_policy", "forward_ingress"];
+pub const LIST_COMMAND: &[&str] = &["list", "chain", "bridge", "weft_policy", "forward_ingress"];
 
 /// The rules that do not depend on policies. Protocols are numbers, since their names need a file that small systems lack.
 /// `weftdns*` are the resolver's links, which every container reaches. `meta skuid` matches only packets from a socket of

@@ -14,4 +14,4 @@ mod object;
 mod rules;
 
 pub use object::{Service, ServiceError, check};
-pub use rules::{Balanced, LOOK, Parts, TABLE, marks, rules};
+pub use rules::{Balanced, LIST_COMMAND, Parts, TABLE, marks, rules};

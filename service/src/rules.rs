@@ -162,7 +162,7 @@ fn family(addr: IpAddr) -> &'static str {
 /// The table, with its family.
 pub const TABLE: &str = "inet weft_service";
 /// The words with which `nft` prints a part of it.
-pub const LOOK: &[&str] = &["list", "chain", "inet", "weft_service", "connect"];
+pub const LIST_COMMAND: &[&str] = &["list", "chain", "inet", "weft_service", "connect"];
 /// Before -100, where others translate destinations.
 const CHAINS: &str = "\
 add table inet weft_service

@@ -72,7 +72,7 @@ async fn apply(
         if found.carrier.is_some() || Instant::now() >= deadline {
             return Ok(Json(found));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -121,6 +121,6 @@ async fn container_routes(
 
 /// How long to wait until a host carries a new gateway.
 const CARRY_TIMEOUT: Duration = Duration::from_secs(6);
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the gateway's host needs to add a new container to its rules.
 const RULES_DELAY: Duration = Duration::from_millis(300);

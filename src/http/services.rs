@@ -126,14 +126,14 @@ async fn client(
     State(node): State<Node>,
     Segment(container): Segment<ContainerId>,
 ) -> Answer<StatusCode> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + MAX_START_DELAY;
     loop {
         let container = container.clone();
         let ask = |reply| Request::Service(ServiceRequest::IsClient(container, reply));
         if node.ask(ask).await? || Instant::now() >= deadline {
             return Ok(StatusCode::NO_CONTENT);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -142,5 +142,5 @@ const MAX_TOLD: usize = 4;
 /// How long it takes until all hosts know a service and have published their containers.
 const TOLD: Duration = Duration::from_millis(300);
 /// The longest time that the start of a container is delayed for services.
-const PATIENCE: Duration = Duration::from_secs(2);
-const LOOK: Duration = Duration::from_millis(20);
+const MAX_START_DELAY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -39,7 +39,7 @@ struct Waiting {
     change: Option<u64>,
     since: Instant,
     /// How long it waits for a disk that refuses.
-    patience: Duration,
+    timeout: Duration,
     /// The container it has an address for.
     container: Option<ContainerId>,
     answer: Answer,
@@ -60,8 +60,8 @@ impl DiskWaits {
     }
 
     /// Holds an answer back until all that has changed by the end of this round is on the disk.
-    pub(super) fn answer(&mut self, patience: Duration, answer: Answer) {
-        self.wait(patience, None, answer);
+    pub(super) fn answer(&mut self, timeout: Duration, answer: Answer) {
+        self.wait(timeout, None, answer);
     }
 
     /// The same with an address for a container, which is waited for as long as the caller likes.
@@ -69,11 +69,11 @@ impl DiskWaits {
         self.wait(Duration::MAX, Some(container), answer);
     }
 
-    fn wait(&mut self, patience: Duration, container: Option<ContainerId>, answer: Answer) {
+    fn wait(&mut self, timeout: Duration, container: Option<ContainerId>, answer: Answer) {
         self.answers.push_back(Waiting {
             change: None,
             since: Instant::now(),
-            patience,
+            timeout,
             container,
             answer,
         });
@@ -115,7 +115,7 @@ impl DiskWaits {
             return Some(Due::Answer(waiting.answer, Ok(())));
         }
         let refusal = refusal?;
-        let is_late = |w: &Waiting| w.since.elapsed() >= w.patience;
+        let is_late = |w: &Waiting| w.since.elapsed() >= w.timeout;
         let late = self.answers.iter().position(is_late)?;
         let waiting = self.answers.remove(late)?;
         Some(Due::Answer(waiting.answer, Err(refusal.clone())))

@@ -84,7 +84,11 @@ impl Gateways {
             reported: Published::default(),
             reconciler: Reconciler::start(netlink.clone(), bridge),
             routes: RouteReconciler::start(netlink.clone()),
-            rules: Ruleset::start(weft_gateway::TABLE, weft_gateway::LOOK, OLD_RULES_LIFETIME),
+            rules: Ruleset::start(
+                weft_gateway::TABLE,
+                weft_gateway::LIST_COMMAND,
+                OLD_RULES_LIFETIME,
+            ),
             // Rules of the last run may be there.
             ruled: None,
             ordered: None,

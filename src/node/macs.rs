@@ -23,7 +23,7 @@ const PLACEMENT_SLICE: Duration = Duration::from_millis(10);
 /// MACs that the host is still to be told of.
 #[derive(Debug, Default)]
 pub(super) struct Placements {
-    /// Those that somebody vouches for go first: containers have them.
+    /// Registered ones go first: containers have them.
     pending: BTreeSet<(bool, Key)>,
     /// What was said of MACs that are in use twice.
     told: BTreeSet<String>,
@@ -73,7 +73,7 @@ impl Node {
         self.datapaths.vxlan.unplace((network, mac)).await;
     }
 
-    /// Has a bridge keep a MAC that somebody vouches for where it is: one frame with it as its sender would take over
+    /// Has a bridge keep a registered MAC where it is: one frame with it as its sender would take over
     /// what is meant for a container of another host.
     async fn pin(&self, network: Network, mac: MacAddr) {
         if !self.peer.macs().table().is_registered(network, mac) {

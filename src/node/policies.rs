@@ -42,7 +42,11 @@ impl Policies {
             shared: SharedObjects::at_start(&state.policies),
             served: Vec::new(),
             namespaces: Arc::default(),
-            rules: Ruleset::start(weft_policy::TABLE, weft_policy::LOOK, OLD_RULES_LIFETIME),
+            rules: Ruleset::start(
+                weft_policy::TABLE,
+                weft_policy::LIST_COMMAND,
+                OLD_RULES_LIFETIME,
+            ),
             names: RandomState::new(),
             has_rules: true,
         }

@@ -26,7 +26,7 @@ use crate::serving::{Candidates, overshadowed};
 use crate::state::{BindingState, State};
 
 /// How long the rules of an earlier run stay, until other peers have published their containers again.
-const GRACE: Duration = Duration::from_secs(3);
+const OLD_RULES_LIFETIME: Duration = Duration::from_secs(3);
 
 /// Services, and what this host does for its clients.
 #[derive(Debug)]
@@ -49,8 +49,12 @@ impl Services {
         Self {
             shared: SharedObjects::at_start(&state.services),
             names: Arc::default(),
-            rules: ContainerRules::start(netlink, weft_service::TABLE, GRACE),
-            own_rules: Ruleset::start(weft_service::TABLE, weft_service::LOOK, GRACE),
+            rules: ContainerRules::start(netlink, weft_service::TABLE, OLD_RULES_LIFETIME),
+            own_rules: Ruleset::start(
+                weft_service::TABLE,
+                weft_service::LIST_COMMAND,
+                OLD_RULES_LIFETIME,
+            ),
             has_own_rules: true,
             reached: BTreeSet::new(),
         }

@@ -36,7 +36,7 @@ pub(super) struct Upstream {
     /// Where we listen ourselves.
     own: Vec<SocketAddr>,
     /// How long each server has.
-    patience: Duration,
+    time_limit: Duration,
     list: Mutex<List>,
     silence: Arc<Mutex<Silence>>,
     /// Room for sockets, so that silent servers do not use up what files the process may open.
@@ -54,13 +54,13 @@ struct List {
 
 impl Upstream {
     /// Reads the servers from the first of these files that can be read, leaving out those among `own`.
-    pub(super) fn new(files: Vec<PathBuf>, own: Vec<SocketAddr>, patience: Duration) -> Self {
+    pub(super) fn new(files: Vec<PathBuf>, own: Vec<SocketAddr>, time_limit: Duration) -> Self {
         let list = read(&files, &own, Instant::now());
         report(&files, &list.servers);
         Self {
             files,
             own,
-            patience,
+            time_limit,
             list: Mutex::new(list),
             silence: Arc::default(),
             sockets: Arc::new(Semaphore::new(MAX_SOCKETS)),
@@ -153,13 +153,13 @@ impl Upstream {
         server: SocketAddr,
         transport: Transport,
     ) -> impl Future<Output = Option<Vec<u8>>> + use<> {
-        let (patience, sockets) = (self.patience, self.sockets.clone());
+        let (time_limit, sockets) = (self.time_limit, self.sockets.clone());
         let reply = async move {
             let _room = sockets.acquire().await;
             exchange(&query, server, transport).await
         };
         async move {
-            let reply = timeout(patience, reply).await;
+            let reply = timeout(time_limit, reply).await;
             let reply = reply.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             let failed = |error| debug!(%server, %error, "upstream server failed");
             reply.map_err(failed).ok()

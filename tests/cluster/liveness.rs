@@ -104,7 +104,7 @@ fn containers_and_routers_that_restart_are_known_everywhere_within_two_seconds()
 }
 
 #[test]
-fn right_after_the_bootstrap_all_have_their_first_addresses_before_docker_loses_patience() {
+fn right_after_the_bootstrap_all_have_their_first_addresses_before_docker_times_out() {
     let sizes = [(47, 3), (48, 5), (49, 12)];
     let all = sizes.map(|size| [(size, false), (size, true)]);
     for ((seed, count), claims) in all.into_iter().flatten() {

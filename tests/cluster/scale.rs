@@ -38,7 +38,7 @@ const REST: Duration = Duration::from_secs(20);
 const CHURN: Duration = Duration::from_secs(30);
 /// So long a peer that went is away.
 const AWAY: Duration = Duration::from_secs(5);
-const PATIENCE: Duration = Duration::from_secs(300);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What `--conn-limit` is if nothing is said. In the largest rows it is less: the first hundred peers would have
 /// connections with each other and let most of them go again, which doubled the time it took to start two hundred. At
@@ -210,7 +210,7 @@ fn settings(world: &mut World, n: usize, peers: usize) -> Settings {
 
 /// Runs until something is so; looks every ten milliseconds.
 fn until(world: &mut World, what: &str, is_so: impl Fn(&World) -> bool) {
-    let end = world.now + PATIENCE;
+    let end = world.now + JOIN_TIMEOUT;
     while !is_so(world) {
         assert!(world.now < end, "not in five minutes: {what}");
         world.run_ms(10);

@@ -161,9 +161,9 @@ impl World {
                 *owned.entry(status.pool).or_default() += counted;
             }
         }
-        let born = self.peers[a].up().ipam.iter().map(Allocator::status);
-        let mut born = born.filter(|status| status.ring.is_some());
-        let other = born.find(|status| owned.get(&status.pool) != Some(&status.pool.size()));
+        let rings = self.peers[a].up().ipam.iter().map(Allocator::status);
+        let mut rings = rings.filter(|status| status.ring.is_some());
+        let other = rings.find(|status| owned.get(&status.pool) != Some(&status.pool.size()));
         other.map(|status| {
             format!(
                 "{:?} addresses of {} have owners",

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::bed::Bed;
-use super::command::{PATIENCE, SOON, ensure, eventually};
+use super::command::{COMMAND_TIMEOUT, SOON, ensure, eventually};
 use super::images::BUSYBOX;
 
 const HOST: &str = "node01";
@@ -52,12 +52,12 @@ fn dockerd_starts_and_serves_other_networks_whatever_became_of_weft() {
     // Without a plugin Docker itself looks for it for 15 seconds, for the network and for each container.
     bed.stop_docker(HOST);
     bed.sh(HOST, "kill -9 $(pgrep -f '^weft --socket .* plugin')");
-    let took = comes_up(&bed, PATIENCE);
+    let took = comes_up(&bed, COMMAND_TIMEOUT);
     assert!(took < Duration::from_secs(45), "{took:?} without a plugin");
     serves(&bed);
 
     bed.ok(HOST, &["weft", "launch"]);
-    eventually("app01 can be started again", PATIENCE, || {
+    eventually("app01 can be started again", COMMAND_TIMEOUT, || {
         let started = bed.on(HOST, &["docker", "start", "app01"]);
         ensure(started.code == Some(0), started.said)
     });

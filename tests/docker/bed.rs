@@ -199,7 +199,7 @@ impl Bed {
 
     /// The same, with so much time for it.
     #[track_caller]
-    pub(crate) fn start_docker_within(&self, host: &str, patience: Duration) {
+    pub(crate) fn start_docker_within(&self, host: &str, timeout: Duration) {
         let this = self.host(host);
         // A daemon that was killed leaves these, and the next would refuse to start.
         for left in ["docker.pid", "docker/containerd/containerd.pid"] {
@@ -217,7 +217,7 @@ impl Bed {
             .stdout(log.try_clone().unwrap());
         let mut child = command.stderr(log).spawn().unwrap();
         thread::spawn(move || child.wait());
-        eventually(&format!("dockerd answers on {host}"), patience, || {
+        eventually(&format!("dockerd answers on {host}"), timeout, || {
             // Not for long: a daemon that is starting takes the call and answers when it is done.
             let answer = self.on(host, &["timeout", "5", "docker", "version"]);
             ensure(

@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 /// How long any one command may take.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a change may take to be known everywhere.
 pub(crate) const SOON: Duration = Duration::from_secs(20);
 
@@ -41,21 +41,21 @@ impl Outcome {
 /// Runs a command to its end; one that does not end in time is killed, which fails the scenario.
 #[track_caller]
 pub(crate) fn run(command: &mut Command) -> Outcome {
-    run_within(PATIENCE, command)
+    run_within(COMMAND_TIMEOUT, command)
 }
 
 /// Runs a command to its end within this time.
 #[track_caller]
-pub(crate) fn run_within(patience: Duration, command: &mut Command) -> Outcome {
+pub(crate) fn run_within(timeout: Duration, command: &mut Command) -> Outcome {
     let piped = command.stdin(Stdio::null()).stdout(Stdio::piped());
     let child = piped.stderr(Stdio::piped()).spawn();
     let child = child.unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let pid = child.id();
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || sender.send(child.wait_with_output()));
-    let Ok(output) = receiver.recv_timeout(patience) else {
+    let Ok(output) = receiver.recv_timeout(timeout) else {
         let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
-        panic!("{command:?} did not end within {patience:?}");
+        panic!("{command:?} did not end within {timeout:?}");
     };
     let output = output.unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

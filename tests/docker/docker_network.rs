@@ -1,7 +1,7 @@
 //! Docker's network `weft`: there when it is wanted, whatever Docker or people do.
 
 use super::bed::Bed;
-use super::command::{PATIENCE, SOON, ensure, eventually};
+use super::command::{COMMAND_TIMEOUT, SOON, ensure, eventually};
 use super::images::BUSYBOX;
 use super::networks::{address, network_is_there, start};
 
@@ -105,17 +105,21 @@ fn containers_run_again_with_their_addresses_whichever_host_is_first_after_a_los
     bed.power_on(HOST);
     bed.ok(HOST, &["weft", "launch", "node02", "node03"]);
     bed.start_docker(HOST);
-    eventually("app01 runs again, alone", PATIENCE, || {
+    eventually("app01 runs again, alone", COMMAND_TIMEOUT, || {
         let now = address(&bed, HOST, "app01", "weft");
         ensure(now == before, format!("it has {now:?} and had {before}"))
     });
     // In order, too: Docker gives every address back then.
     bed.stop_docker(HOST);
     bed.start_docker(HOST);
-    eventually("app01 runs after dockerd's restart", PATIENCE, || {
-        let now = address(&bed, HOST, "app01", "weft");
-        ensure(now == before, format!("it has {now:?} and had {before}"))
-    });
+    eventually(
+        "app01 runs after dockerd's restart",
+        COMMAND_TIMEOUT,
+        || {
+            let now = address(&bed, HOST, "app01", "weft");
+            ensure(now == before, format!("it has {now:?} and had {before}"))
+        },
+    );
 }
 
 #[test]
@@ -132,7 +136,7 @@ fn what_docker_gave_up_while_weft_was_away_runs_when_it_is_back() {
     bed.ok(HOST, &["docker", "stop", "-t", "0", "app02"]);
     let piped = "(weft launch --foreground --no-proxy 2>&1 | cat > /run/log) > /dev/null 2>&1 < /dev/null &";
     bed.sh(HOST, piped);
-    eventually("app01 runs again", PATIENCE, || {
+    eventually("app01 runs again", COMMAND_TIMEOUT, || {
         let found = bed.on(HOST, &["docker", "exec", "app01", "true"]);
         ensure(found.code == Some(0), format!("{found:?}"))
     });

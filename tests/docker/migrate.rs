@@ -24,7 +24,7 @@ const ADDRESSES: [&str; HOSTS] = ["10.32.0.1", "10.40.0.1", "10.44.0.1"];
 /// Between two pings.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// What a container may lose, on a machine that has other work too. Usually it is a second.
-const PAUSE: Duration = Duration::from_secs(10);
+const MAX_OUTAGE: Duration = Duration::from_secs(10);
 
 fn node(n: usize) -> String {
     format!("node0{}", n + 1)
@@ -233,7 +233,7 @@ fn a_cluster_of_weave_net_moves_while_its_containers_talk() {
         assert_eq!(interface(&bed, n), *before);
     }
     let pauses = pings.map(|pings| pings.end(&bed));
-    assert!(pauses.iter().all(|pause| *pause < PAUSE), "{pauses:?}");
+    assert!(pauses.iter().all(|pause| *pause < MAX_OUTAGE), "{pauses:?}");
 
     // Later starts find all of it again.
     bed.sh(

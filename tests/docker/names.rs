@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::bed::Bed;
-use super::command::{PATIENCE, SOON, ensure, eventually};
+use super::command::{COMMAND_TIMEOUT, SOON, ensure, eventually};
 use super::images::BUSYBOX;
 use super::networks::network_is_there;
 
@@ -19,16 +19,20 @@ fn hosts(count: usize) -> Bed {
 /// Waits until a name stands for so many addresses on a host, and gives them back.
 #[track_caller]
 fn resolves(bed: &Bed, host: &str, name: &str, count: usize) -> Vec<String> {
-    eventually(&format!("{host} finds {count} of {name}"), PATIENCE, || {
-        let found = bed.on(host, &["weft", "dns-lookup", name]);
-        let addresses: Vec<_> = found
-            .printed
-            .split_whitespace()
-            .map(str::to_owned)
-            .collect();
-        ensure(addresses.len() == count, format!("{found:?}"))?;
-        Ok::<_, String>(addresses)
-    })
+    eventually(
+        &format!("{host} finds {count} of {name}"),
+        COMMAND_TIMEOUT,
+        || {
+            let found = bed.on(host, &["weft", "dns-lookup", name]);
+            let addresses: Vec<_> = found
+                .printed
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect();
+            ensure(addresses.len() == count, format!("{found:?}"))?;
+            Ok::<_, String>(addresses)
+        },
+    )
 }
 
 #[test]
@@ -120,7 +124,7 @@ fn what_happens_while_somebody_is_away_is_made_good() {
     for (name, count) in [("gone", 0), ("lost", 0), ("stays", 1), ("loose", 1)] {
         resolves(&bed, host, name, count);
     }
-    eventually("what the lost had is freed", PATIENCE, || {
+    eventually("what the lost had is freed", COMMAND_TIMEOUT, || {
         let holders = bed.ok(host, &["weft", "report", "--format", "{{ipam.holders}}"]);
         ensure(!holders.contains(lost.trim()), holders)
     });
@@ -133,7 +137,7 @@ fn what_happens_while_somebody_is_away_is_made_good() {
     let show = [
         "docker", "exec", "loose", "ip", "-4", "-o", "addr", "show", "ethwe",
     ];
-    eventually("loose is attached again", PATIENCE, || {
+    eventually("loose is attached again", COMMAND_TIMEOUT, || {
         let shown = bed.on(host, &show);
         ensure(
             shown.printed.contains(&format!("{}/", before[0])),

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::bed::Bed;
-use super::command::{PATIENCE, SOON, ensure, eventually};
+use super::command::{COMMAND_TIMEOUT, SOON, ensure, eventually};
 use super::images::BUSYBOX;
 
 /// Docker on this many hosts, a router on each with these arguments, connected.
@@ -176,7 +176,7 @@ fn a_container_keeps_its_address_and_name_whatever_is_started_again() {
     let still = |bed: &Bed, what: &str| {
         eventually(
             &format!("app01 is as it was after {what}"),
-            PATIENCE,
+            COMMAND_TIMEOUT,
             || {
                 let shown = both_addresses(bed)?;
                 ensure(shown == before, format!("{shown:?}"))?;
@@ -264,7 +264,7 @@ fn services_of_compose_find_each_other_across_hosts() {
     bed.pings("node02", "shop_db_1", "web");
     bed.pings("node01", "shop_web_2", "db");
     // The first answer needs one of the two names only, and they come from the other host one by one.
-    eventually("db is the name of both containers", PATIENCE, || {
+    eventually("db is the name of both containers", COMMAND_TIMEOUT, || {
         let found = bed.on("node01", &["weft", "dns-lookup", "db"]);
         ensure(
             found.printed.split_whitespace().count() == 2,
@@ -284,7 +284,7 @@ fn services_of_compose_find_each_other_across_hosts() {
         &["weft", "report", "--format", "{{ipam.holders}}"],
     );
     // The names went with the containers; the addresses go with what Docker no longer has.
-    eventually("their addresses are free again", PATIENCE, || {
+    eventually("their addresses are free again", COMMAND_TIMEOUT, || {
         let now = bed.ok(
             "node02",
             &["weft", "report", "--format", "{{ipam.holders}}"],

@@ -1,7 +1,7 @@
 //! Policies ask for the labels that Docker's containers have, however they come to the network.
 
 use super::bed::Bed;
-use super::command::{PATIENCE, ensure, eventually};
+use super::command::{COMMAND_TIMEOUT, ensure, eventually};
 use super::images::BUSYBOX;
 use super::networks::network_is_there;
 
@@ -41,10 +41,14 @@ fn a_policy_is_about_containers_by_their_labels() {
             bed.pings("node01", web, db);
         }
         for other in ["other1", "other2"] {
-            eventually(&format!("{other} does not reach {db}"), PATIENCE, || {
-                let refused = bed.ping("node01", other, db).is_err();
-                ensure(refused, "it answers")
-            });
+            eventually(
+                &format!("{other} does not reach {db}"),
+                COMMAND_TIMEOUT,
+                || {
+                    let refused = bed.ping("node01", other, db).is_err();
+                    ensure(refused, "it answers")
+                },
+            );
         }
     }
     // Labels of a container on Docker's network are Docker's.

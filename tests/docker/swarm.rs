@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::bed::{Bed, INTERNET};
-use super::command::{PATIENCE, SOON, ensure, eventually, run};
+use super::command::{COMMAND_TIMEOUT, SOON, ensure, eventually, run};
 use super::images::{self, BUSYBOX};
 use super::networks::network_is_there;
 
@@ -65,7 +65,7 @@ pub(crate) fn plugins_are_known(bed: &Bed) {
     for host in bed.names() {
         eventually(
             &format!("the manager knows of the plugin on {host}"),
-            PATIENCE,
+            COMMAND_TIMEOUT,
             || {
                 let plugins = [
                     "docker",
@@ -95,21 +95,25 @@ pub(crate) fn tasks(bed: &Bed, host: &str, service: &str) -> Vec<String> {
 /// Waits until a service has one task on each host, and gives back their names.
 #[track_caller]
 fn one_on_each(bed: &Bed, service: &str) -> [String; 2] {
-    eventually(&format!("{service} runs on both hosts"), PATIENCE, || {
-        let running = ["node01", "node02"].map(|host| tasks(bed, host, service));
-        let told = || {
-            bed.on(
-                "node01",
-                &["docker", "service", "ps", "--no-trunc", service],
-            )
-        };
-        match running {
-            [one, other] if one.len() == 1 && other.len() == 1 => {
-                Ok([one[0].clone(), other[0].clone()])
+    eventually(
+        &format!("{service} runs on both hosts"),
+        COMMAND_TIMEOUT,
+        || {
+            let running = ["node01", "node02"].map(|host| tasks(bed, host, service));
+            let told = || {
+                bed.on(
+                    "node01",
+                    &["docker", "service", "ps", "--no-trunc", service],
+                )
+            };
+            match running {
+                [one, other] if one.len() == 1 && other.len() == 1 => {
+                    Ok([one[0].clone(), other[0].clone()])
+                }
+                other => Err(format!("{other:?} {:?}", told())),
             }
-            other => Err(format!("{other:?} {:?}", told())),
-        }
-    })
+        },
+    )
 }
 
 /// Makes a service on the network, with so many tasks spread over the nodes.
@@ -178,24 +182,28 @@ fn tasks_of_a_swarm_on_two_hosts_reach_each_other_by_name_and_the_internet() {
 fn goes_without_a_trace(bed: &Bed) {
     bed.ok("node02", &["docker", "rm", "-f", "hand"]);
     bed.ok("node01", &["docker", "service", "rm", "web", "db"]);
-    eventually("no task is left", PATIENCE, || {
+    eventually("no task is left", COMMAND_TIMEOUT, || {
         let left = ["node01", "node02"].map(|host| bed.ok(host, &["docker", "ps", "-aq"]));
         ensure(left.concat().trim().is_empty(), left.concat())
     });
-    eventually("the network is removed", PATIENCE, || {
+    eventually("the network is removed", COMMAND_TIMEOUT, || {
         let removed = bed.on("node01", &["docker", "network", "rm", "weavenet1"]);
         ensure(removed.code == Some(0), removed.said)
     });
     for host in bed.names() {
-        eventually("no address is held, no name is left", PATIENCE, || {
-            let holders = bed.ok(&host, &["weft", "report", "--format", "{{ipam.holders}}"]);
-            let names = bed.ok(&host, &["weft", "report", "--format", "{{dns.entries}}"]);
-            ensure(
-                holders.trim() == "[]" && names.trim() == "[]",
-                format!("{holders} {names}"),
-            )
-        });
-        eventually("the plugin is removed", PATIENCE, || {
+        eventually(
+            "no address is held, no name is left",
+            COMMAND_TIMEOUT,
+            || {
+                let holders = bed.ok(&host, &["weft", "report", "--format", "{{ipam.holders}}"]);
+                let names = bed.ok(&host, &["weft", "report", "--format", "{{dns.entries}}"]);
+                ensure(
+                    holders.trim() == "[]" && names.trim() == "[]",
+                    format!("{holders} {names}"),
+                )
+            },
+        );
+        eventually("the plugin is removed", COMMAND_TIMEOUT, || {
             let undone = bed.on(&host, &["weft", "setup", "docker-plugin", "--undo"]);
             ensure(undone.code == Some(0), undone.said)
         });

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::bed::Bed;
-use super::command::{PATIENCE, SOON, ensure, eventually};
+use super::command::{COMMAND_TIMEOUT, SOON, ensure, eventually};
 use super::images::BUSYBOX;
 use super::networks::network_is_there;
 
 /// What can be left: links, routes, rules, namespaces, sockets, files in `/run`, processes. Counters are left
 /// out, and Docker's namespaces, which it takes away when it likes; and so is the folder `/run/weft`, which may be
 /// a mount, but not what is in it.
-const LOOK: &str = "\
+const LIST_TRACES: &str = "\
     ip -o link | sed 's/^[0-9]*: /link /; s/[@:].*//'; ip -4 rule; ip -4 route show table all | sed 's/linkdown//; s/^/route /'; \
     for save in iptables-save iptables-legacy-save; do $save | sed 's/\\[.*//; /^#/d'; done; \
     nft list ruleset | sed 's/packets.*bytes [0-9]*//'; \
@@ -21,7 +21,7 @@ const LOOK: &str = "\
 /// Everything on a host, each line once.
 #[track_caller]
 fn look(bed: &Bed, host: &str) -> BTreeSet<String> {
-    let seen = bed.sh(host, &format!("({LOOK}) 2>/dev/null; true"));
+    let seen = bed.sh(host, &format!("({LIST_TRACES}) 2>/dev/null; true"));
     seen.lines().map(|line| line.trim().to_owned()).collect()
 }
 
@@ -70,7 +70,7 @@ fn nothing_is_left_after_a_reset_however_weft_was_used() {
         bed.ok(host, &["weft", "reset"]);
     });
     for (host, before) in bed.names().iter().zip(&before) {
-        eventually("all is as it was before weft", PATIENCE, || {
+        eventually("all is as it was before weft", COMMAND_TIMEOUT, || {
             let now = look(&bed, host);
             let (more, less): (Vec<_>, Vec<_>) = (
                 now.difference(before).collect(),

@@ -11,7 +11,7 @@ use super::command::{ensure, eventually};
 
 const COUNT: usize = 200;
 /// How long a busy machine may take for all of them.
-const PATIENCE: Duration = Duration::from_secs(900);
+const PODS_TIMEOUT: Duration = Duration::from_secs(900);
 /// What the plugin may take for half of them.
 const MEDIAN: f64 = 0.1;
 
@@ -25,7 +25,7 @@ pub(crate) fn come_and_go(cluster: &Cluster) -> String {
         .collect();
     let begin = Instant::now();
     cluster.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": pods }).to_string());
-    let addresses = eventually("all pods run", PATIENCE, || {
+    let addresses = eventually("all pods run", PODS_TIMEOUT, || {
         let pods = cluster.get("pods -l crowd");
         let pods = pods["items"].as_array().unwrap().iter();
         let running = pods.filter(|pod| pod["status"]["phase"] == "Running");
@@ -45,7 +45,7 @@ pub(crate) fn come_and_go(cluster: &Cluster) -> String {
     }
     let median = median(&took);
     cluster.kubectl("delete pods -l crowd --wait=false");
-    eventually("all addresses are free again", PATIENCE, || {
+    eventually("all addresses are free again", PODS_TIMEOUT, || {
         let now = nodes.map(|node| held(cluster, node));
         ensure(now == before, format!("{now:?} and not {before:?}"))
     });

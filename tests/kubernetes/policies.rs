@@ -17,9 +17,9 @@ pub(crate) fn all_hold(cluster: &Cluster) -> String {
     let pods: Vec<Value> = PLACES.iter().map(pod).collect();
     cluster.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": pods }).to_string());
     for namespace in ["default", "shop"] {
-        let patience = LONG.as_secs();
+        let timeout = LONG.as_secs();
         cluster.kubectl(&format!(
-            "wait -n {namespace} --for=condition=Ready pod -l case --timeout={patience}s"
+            "wait -n {namespace} --for=condition=Ready pod -l case --timeout={timeout}s"
         ));
     }
     let address = |place: &Place| {

@@ -25,13 +25,13 @@ impl fmt::Display for Silence {
 }
 
 /// Has `a` ask `b`, on another node, and `c`, on its own, all the time while something happens, which may take so long.
-pub(crate) fn silence(cluster: &Cluster, patience: Duration, happens: impl FnOnce()) -> Silence {
+pub(crate) fn silence(cluster: &Cluster, timeout: Duration, happens: impl FnOnce()) -> Silence {
     let (b, c) = (cluster.address("b"), cluster.address("c"));
     thread::scope(|scope| {
         let ask = |addr: std::net::IpAddr| {
             let line = format!(
                 "ping -i 0.1 -w {} {addr} & echo $! > /tmp/{addr}; wait",
-                patience.as_secs()
+                timeout.as_secs()
             );
             scope.spawn(move || longest(&cluster.inside("a", &line)))
         };

@@ -34,7 +34,7 @@ const KINDS: [(&str, &str); 4] = [
     ),
 ];
 /// How often it is looked what is new.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What happened, and what there is.
 #[derive(Default)]
@@ -57,7 +57,7 @@ pub(crate) fn serve(folder: &Path, at: SocketAddr) {
     cluster.lock().unwrap().look(folder);
     thread::spawn(move || {
         loop {
-            sleep(LOOK);
+            sleep(POLL_INTERVAL);
             looking.lock().unwrap().look(&looked_at);
         }
     });
@@ -216,7 +216,7 @@ impl Caller {
         query: &BTreeMap<&str, &str>,
     ) -> std::io::Result<()> {
         let mut version: u64 = query["resourceVersion"].parse().unwrap();
-        let patience = Duration::from_secs(query["timeoutSeconds"].parse().unwrap());
+        let timeout = Duration::from_secs(query["timeoutSeconds"].parse().unwrap());
         let begin = Instant::now();
         write!(
             stream.get_mut(),
@@ -225,10 +225,10 @@ impl Caller {
         loop {
             let fault = fs::read_to_string(self.folder.join("fault")).unwrap_or_default();
             if fault == "silent" {
-                sleep(LOOK);
+                sleep(POLL_INTERVAL);
                 continue;
             }
-            if begin.elapsed() > patience {
+            if begin.elapsed() > timeout {
                 break;
             }
             if fault == "403" {
@@ -255,7 +255,7 @@ impl Caller {
             if is_forgotten {
                 break;
             }
-            sleep(LOOK);
+            sleep(POLL_INTERVAL);
         }
         chunk(stream, "")
     }

@@ -52,10 +52,10 @@ pub(super) fn knock(to: &str, port: &str) {
     let begin = Instant::now();
     while !end.load(Ordering::Relaxed) {
         let began = begin.elapsed().as_millis();
-        let patience = Duration::from_millis(500);
-        let server = TcpStream::connect_timeout(&to, patience);
+        let timeout = Duration::from_millis(500);
+        let server = TcpStream::connect_timeout(&to, timeout);
         let address = server.ok().and_then(|mut server| {
-            server.set_read_timeout(Some(patience)).unwrap();
+            server.set_read_timeout(Some(timeout)).unwrap();
             ask(&mut server)
         });
         let address = address.map_or_else(|| "-".to_owned(), |addr| addr.to_string());

@@ -28,7 +28,7 @@ const BRIDGE: &str = "between";
 /// Frames and super-frames that are under way together.
 const BATCH: usize = 12;
 /// How long frames may be under way.
-const PATIENCE: Duration = Duration::from_secs(10);
+const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a second copy of a frame would be under way at the most.
 const QUIET: Duration = Duration::from_millis(300);
 
@@ -144,7 +144,10 @@ impl Machine {
             if self.next_back(QUIET).is_some() {
                 break;
             }
-            assert!(begin.elapsed() < PATIENCE, "nobody sends anything back");
+            assert!(
+                begin.elapsed() < FRAME_TIMEOUT,
+                "nobody sends anything back"
+            );
         }
         // What else was said before it was there.
         while self.next_back(QUIET).is_some() {}
@@ -153,9 +156,9 @@ impl Machine {
     /// Takes what comes back and compares; answers how many are missing.
     fn gets_back(&self, expected: &mut VecDeque<Vec<u8>>, lossy: bool) -> usize {
         let mut lost = 0;
-        let patience = if lossy { QUIET } else { PATIENCE };
+        let timeout = if lossy { QUIET } else { FRAME_TIMEOUT };
         while !expected.is_empty() {
-            let Some(frames) = self.next_back(patience) else {
+            let Some(frames) = self.next_back(timeout) else {
                 assert!(lossy, "{} frames did not come back", expected.len());
                 return lost + expected.len();
             };

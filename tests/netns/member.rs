@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use weft_gossip::{
-    Entry, Event as Said, Gossip, Kind, PasswordEntry, PeerInfo, Revision, SecretKey,
+    Entry, Event as GossipEvent, Gossip, Kind, PasswordEntry, PeerInfo, Revision, SecretKey,
 };
 use weft_router::{Config, ConnId, Event, Identity, Psk, Router};
 use weft_wire::control::Suite;
@@ -20,7 +20,7 @@ use super::helper::{report, told_to_end};
 
 const PORT: u16 = 6783;
 /// How long one try to get in may take.
-const PATIENCE: Duration = Duration::from_secs(3);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Each task names the host to connect to and a password, `-` for none.
 pub(super) fn perform(task: &[&str]) {
@@ -40,7 +40,7 @@ fn enters(to: &str, password: &str) {
     let mut member = Member::new(to, &psks(password, "weft"), "weft");
     report("ready");
     let (begun, mut is_in) = (Instant::now(), false);
-    while !is_in && begun.elapsed() < PATIENCE {
+    while !is_in && begun.elapsed() < JOIN_TIMEOUT {
         if !member.step(|event| is_in |= matches!(event, Event::Connected { .. })) {
             break;
         }
@@ -57,7 +57,7 @@ fn knocks(to: &str, password: &str, cluster: &str, pause: &str) {
     while !end.load(Ordering::Relaxed) {
         let mut member = Member::new(to, &psks, cluster);
         let (begun, mut is_over) = (Instant::now(), false);
-        while !is_over && begun.elapsed() < PATIENCE {
+        while !is_over && begun.elapsed() < JOIN_TIMEOUT {
             let mut is_refused = false;
             let is_open = member.step(|event| is_refused |= matches!(event, Event::Refused { .. }));
             is_over = is_refused || !is_open;
@@ -114,7 +114,7 @@ fn says(to: &str, password: &str, who: PeerName, generation: u64, mut said: Vec<
         assert!(is_open, "the member was thrown out");
         gossip.handle_timeout(now);
         while let Some(event) = gossip.poll_event() {
-            if let Said::Send { to, bytes } = event {
+            if let GossipEvent::Send { to, bytes } = event {
                 let _ = member.router.send_gossip(to, bytes, now);
             }
         }
@@ -179,7 +179,7 @@ impl Member {
         while let Some(event) = self.router.poll_event() {
             match event {
                 Event::Dial { conn, .. } => {
-                    let Ok(stream) = TcpStream::connect_timeout(&self.to, PATIENCE) else {
+                    let Ok(stream) = TcpStream::connect_timeout(&self.to, JOIN_TIMEOUT) else {
                         return false;
                     };
                     stream

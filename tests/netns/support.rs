@@ -20,7 +20,7 @@ use super::helper::{MARK, TASK};
 /// The program under test.
 pub(crate) const WEFT: &str = env!("CARGO_BIN_EXE_weft");
 /// How long any one command may take: the longest brings a lab of fifty hosts up.
-const PATIENCE: Duration = Duration::from_secs(120);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a change may take to be known everywhere.
 pub(crate) const SOON: Duration = Duration::from_secs(15);
 
@@ -98,9 +98,9 @@ pub(crate) fn finish(child: Child, what: &str) -> Outcome {
     let pid = child.id();
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || sender.send(child.wait_with_output()));
-    let Ok(output) = receiver.recv_timeout(PATIENCE) else {
+    let Ok(output) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
         signal(pid, Signal::SIGTERM);
-        panic!("{what} did not end within {PATIENCE:?}");
+        panic!("{what} did not end within {COMMAND_TIMEOUT:?}");
     };
     let output = output.unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -386,7 +386,7 @@ impl Helper {
     #[track_caller]
     pub(crate) fn line(&self) -> String {
         self.lines
-            .recv_timeout(PATIENCE)
+            .recv_timeout(COMMAND_TIMEOUT)
             .unwrap_or_else(|_| panic!("{} says nothing; {}", self.task, self.complaint()))
     }
 
@@ -418,7 +418,7 @@ impl Helper {
     /// Waits for its end, and gives back what it reported.
     #[track_caller]
     pub(crate) fn wait(mut self) -> Vec<String> {
-        let deadline = Instant::now() + PATIENCE * volume() as u32;
+        let deadline = Instant::now() + COMMAND_TIMEOUT * volume() as u32;
         let status = loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 break status;

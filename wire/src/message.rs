@@ -85,7 +85,7 @@ pub struct UnicastHeader {
     /// How many more times it may be passed on, at most [`MAX_HOPS`].
     pub hops: u8,
     /// The checksum of the TCP segment or UDP datagram in the frame holds the sum of the pseudo-header only, as
-    /// between a kernel and a network card. The seal vouches for the bytes, so nobody on the way need sum
+    /// between a kernel and a network card. The seal protects the bytes, so nobody on the way need sum
     /// them up; who injects the frame tells the kernel.
     pub unfinished: bool,
     /// The network the frame belongs to.

@@ -41,10 +41,10 @@ const THEIR_PREFIX: &str = "vethwepl";
 /// How many characters follow.
 const THEIR_DIGITS: usize = 7;
 /// Seconds that Weave Net's router has to end by itself.
-const STOP_PATIENCE: i32 = 1;
+const STOP_TIMEOUT: i32 = 1;
 /// How long weft may take to start, and to reach the others.
-const START_PATIENCE: Duration = Duration::from_secs(60);
-const CONNECT_PATIENCE: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(20);
 const NOT_STARTED: &str = "weft did not start";
 
@@ -112,7 +112,7 @@ pub(super) async fn launch(client: &Client, how: &Launch) -> anyhow::Result<()> 
     // It ends only when Docker can use it, which is later.
     while client.network().await.is_err() {
         let ended = child.try_wait().context(NOT_STARTED)?;
-        if ended.is_some() || begin.elapsed() > START_PATIENCE {
+        if ended.is_some() || begin.elapsed() > START_TIMEOUT {
             let _ = child.kill();
             let mut said = String::new();
             let _ = child.stderr.take().map(|mut e| e.read_to_string(&mut said));
@@ -181,7 +181,7 @@ pub(super) async fn take_over(
     let docker = &found.docker;
     docker.set_restart(&record.container, "no").await?;
     // From here on frames to other hosts wait.
-    docker.stop(&record.container, STOP_PATIENCE).await?;
+    docker.stop(&record.container, STOP_TIMEOUT).await?;
     links.rename(BRIDGE, OLD_BRIDGE).await?;
     let how = Launch {
         arguments: first.iter().cloned().collect(),
@@ -195,7 +195,7 @@ pub(super) async fn take_over(
     if first.is_some() {
         // Containers are attached in any case; what waits for others is said then.
         let is_connected = |router: &Router| router.target_status.iter().any(|t| t.connected);
-        until(client, CONNECT_PATIENCE, is_connected).await?;
+        until(client, CONNECT_TIMEOUT, is_connected).await?;
         let (targets, replace) = (peers, true);
         client.connect(&Connect { targets, replace }).await?;
     }
@@ -274,7 +274,7 @@ async fn bring_addresses(client: &Client, report: &Report) {
         return;
     };
     let holder = ContainerId::external();
-    let asked = timeout(CONNECT_PATIENCE, client.allocate(&holder, Some(subnet)));
+    let asked = timeout(CONNECT_TIMEOUT, client.allocate(&holder, Some(subnet)));
     // Without them it asks others, who have some when all hosts have moved.
     if let Ok(Ok(cidr)) = asked.await {
         let _ = client.free(&holder, cidr.addr()).await;
@@ -299,7 +299,7 @@ fn own_subnet(report: &Report) -> Option<Cidr> {
 }
 
 /// Puts Weave Net's bridge back in its place, with all containers, and takes away what weft has here.
-pub(super) async fn give_back(client: &Client, record: &Record) -> anyhow::Result<()> {
+pub(super) async fn release(client: &Client, record: &Record) -> anyhow::Result<()> {
     let links = Netlink::new()?;
     let is_aside = links.exists(OLD_BRIDGE).await?;
     if is_aside && links.exists(BRIDGE).await? {

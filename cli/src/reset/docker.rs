@@ -63,7 +63,7 @@ async fn containers_left(docker: &Path) -> Option<String> {
         let docker = Docker::open_at(docker).await?;
         docker.containers_on(is_our_driver).await
     };
-    let found = timeout(PATIENCE, look).await.ok()?.ok()?;
+    let found = timeout(LIST_TIMEOUT, look).await.ok()?.ok()?;
     let listed = found
         .iter()
         .map(|(network, names)| format!("{} ({network})", names.join(", ")));
@@ -77,4 +77,4 @@ async fn containers_left(docker: &Path) -> Option<String> {
 }
 
 /// How long Docker may take to list its networks and containers.
-const PATIENCE: Duration = Duration::from_secs(10);
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);

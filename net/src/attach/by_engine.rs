@@ -1,4 +1,4 @@
-//! Interfaces that a container engine moves into a container and furnishes there, as Docker does with those of a network
+//! Interfaces that a container engine moves into a container and configures there, as Docker does with those of a network
 //! plugin.
 //!
 //! Whoever makes the link writes down what the engine will give it. Until all of that is there for the first time nothing is

@@ -36,7 +36,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// The one at a link; none if weft did not furnish that.
+    /// The one at a link; none if weft did not configure that.
     pub(crate) fn read(link: &LinkMessage) -> Option<Self> {
         let mut words = note_at(link)?.strip_prefix(BEGIN)?.split(' ');
         let mut record = Self {

@@ -38,7 +38,7 @@ pub(crate) struct Restored {
 }
 
 /// Looks at an interface, and puts back what is missing. None if it is not there, or not one that weft made,
-/// or is not furnished yet.
+/// or is not configured yet.
 ///
 /// # Errors
 /// If the namespace cannot be entered, or the kernel refuses.
@@ -57,7 +57,7 @@ pub(crate) async fn restore(ns: &NetNs, place: &Place) -> Result<Option<Restored
             return Ok(None);
         };
         if record.is_awaited {
-            if !is_furnished(&there, link, &record, &has).await? {
+            if !is_configured(&there, link, &record, &has).await? {
                 return Ok(None);
             }
             record.is_awaited = false;
@@ -212,7 +212,7 @@ fn leads(routes: &[RouteMessage], to: (Ipv4Addr, u8)) -> bool {
 }
 
 /// Whether an interface has all that is in its record.
-async fn is_furnished(
+async fn is_configured(
     there: &Netlink,
     link: &LinkMessage,
     record: &Record,

@@ -235,8 +235,8 @@ mod tests {
 
     fn talk(server: &UdpSocket, client: &UdpSocket) {
         for socket in [server, client] {
-            let patience = Some(Duration::from_secs(10));
-            socket.set_read_timeout(patience).unwrap();
+            let timeout = Some(Duration::from_secs(10));
+            socket.set_read_timeout(timeout).unwrap();
         }
         client.send_to(b"who", (DNS, 53)).unwrap();
         let (_, asker) = server.recv_from(&mut [0; 9]).unwrap();

@@ -12,7 +12,7 @@ use crate::testing;
 
 /// Waits until a device that was let go is free. A process that another test is starting holds a copy of our
 /// descriptor until it executes its program, so that takes a moment.
-fn once_free<T>(attach: impl Fn() -> Result<T, TapError>) -> T {
+fn retry_while_busy<T>(attach: impl Fn() -> Result<T, TapError>) -> T {
     let deadline = Instant::now() + Duration::from_secs(5);
     loop {
         match attach() {
@@ -24,7 +24,7 @@ fn once_free<T>(attach: impl Fn() -> Result<T, TapError>) -> T {
 }
 
 fn attach_again(queues: usize) -> Tap {
-    once_free(|| Tap::with_queues("weft-tap", queues.try_into().unwrap()))
+    retry_while_busy(|| Tap::with_queues("weft-tap", queues.try_into().unwrap()))
 }
 
 fn frame(tail: &[u8]) -> Vec<u8> {
@@ -183,7 +183,7 @@ fn flows_are_spread_over_the_queues_and_stay_there_when_they_are_answered() {
             }
             assert_eq!((100..200).map(queue_of).collect::<Vec<_>>(), before);
             netlink.del_link("weft-tap").await.unwrap();
-            once_free(|| tap.attach_again());
+            retry_while_busy(|| tap.attach_again());
         }
     });
 }

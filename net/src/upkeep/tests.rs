@@ -370,7 +370,7 @@ fn a_container_gets_back_what_it_was_given_and_keeps_the_rest() {
 }
 
 #[test]
-fn an_interface_that_docker_furnished_gets_it_back_but_not_before() {
+fn an_interface_that_docker_configured_gets_it_back_but_not_before() {
     in_namespace(async |netlink, _| {
         let _tap = Tap::attach(TAP).unwrap();
         let upkeep = Upkeep::start(desired()).unwrap();

@@ -44,7 +44,7 @@ pub(crate) struct InterfaceRequest<'a> {
     pub(crate) dns: bool,
     pub(crate) names: Names,
     /// How long to wait for addresses; none = for ever.
-    pub(crate) patience: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
     /// The labels that its engine knows.
     pub(crate) engine_labels: Option<BTreeMap<String, String>>,
     /// Those that an operator gives it; none = as before.
@@ -124,7 +124,7 @@ impl<'a> Attachment<'a> {
         tokio::select! {
             done = self.obtained.obtain(addresses, &self.network) => Ok(done?),
             _ = tokio::signal::ctrl_c() => Err(AttachError::Interrupted),
-            patience = at_most(self.wanted.patience) => Err(AttachError::NoAddressYet(patience)),
+            timeout = at_most(self.wanted.timeout) => Err(AttachError::NoAddressYet(timeout)),
         }
     }
 
@@ -416,7 +416,7 @@ impl<'a> Attachment<'a> {
         if let Some(former) = self.former_labels.clone() {
             let _ = self.client.set_labels(container, None, Some(former)).await;
         }
-        self.obtained.give_back().await;
+        self.obtained.release().await;
         if self.joined {
             let _ = self.client.leave_network(network, container).await;
         }
@@ -461,11 +461,11 @@ fn inode(ns: &NetNs) -> io::Result<u64> {
 }
 
 /// Never ends without a limit; else says what the limit was when it is over.
-async fn at_most(patience: Option<Duration>) -> Duration {
-    match patience {
-        Some(patience) => {
-            tokio::time::sleep(patience).await;
-            patience
+async fn at_most(timeout: Option<Duration>) -> Duration {
+    match timeout {
+        Some(timeout) => {
+            tokio::time::sleep(timeout).await;
+            timeout
         }
         None => std::future::pending().await,
     }

@@ -33,7 +33,7 @@ pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result
         multicast_route: false,
         dns: true,
         names: Names::Given(config.names(call, default.domain.as_deref())),
-        patience: Some(ADDRESS_TIMEOUT),
+        timeout: Some(ADDRESS_TIMEOUT),
         engine_labels: config.labels(call),
         operator_labels: None,
         bandwidth: None,

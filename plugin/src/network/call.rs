@@ -16,11 +16,11 @@ impl Plugin {
     /// body is JSON, or empty.
     pub async fn answer(&self, path: &str, body: &[u8]) -> Answer {
         let call = path.trim_start_matches('/');
-        let done = timeout(self.patience, self.dispatch(call, body)).await;
+        let done = timeout(self.time_limit, self.dispatch(call, body)).await;
         let done = done.unwrap_or_else(|_| {
             Err(PluginError::Slow {
                 call: call.to_owned(),
-                limit: self.patience,
+                limit: self.time_limit,
             })
         });
         if let Err(PluginError::Slow { .. } | PluginError::NoAddress { .. }) = done {

@@ -108,7 +108,7 @@ impl Plugin {
         let router = self.router().await?;
         let holder = Holder::new(router, prefix(pool, false))?;
         self.kept_addresses.begin(&holder.id);
-        let limit = self.patience.saturating_sub(SPARE);
+        let limit = self.time_limit.saturating_sub(SPARE);
         let allocated = async {
             router.add_pool(pool.subnet).await?;
             if let Some(addr) = self.take_back(pool, None).await? {
@@ -166,7 +166,7 @@ impl Plugin {
         let subnet = self.default_subnet(v6).await?;
         // A swarm's manager asks once.
         if space == Space::Local {
-            let deadline = Instant::now() + self.patience / PART;
+            let deadline = Instant::now() + self.time_limit / PART;
             while self.is_being_made(|pool| pool.subnet == subnet) {
                 if Instant::now() > deadline {
                     return Err(PluginError::NotTaken(subnet));

@@ -61,7 +61,7 @@ impl Ends {
         links.del_link(&self.host).await?;
         links.add_veth(&self.host, &self.guest).await?;
         let done = async {
-            self.furnish(&links, bridge, mtu, addresses).await?;
+            self.configure(&links, bridge, mtu, addresses).await?;
             let pairs: Vec<_> = addresses.iter().map(|c| (c.addr(), c.prefix())).collect();
             expect_addresses(&links, &self.guest, mac, mtu.into(), &pairs).await?;
             fdb_keep(&links, mac, &self.host).await
@@ -74,7 +74,7 @@ impl Ends {
         Ok(done?)
     }
 
-    async fn furnish(
+    async fn configure(
         &self,
         links: &Netlink,
         bridge: &str,

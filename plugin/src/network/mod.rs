@@ -84,7 +84,7 @@ pub const SWARM_PREFIX: &str = "docker-swarm:";
 pub struct Plugin {
     router: Client,
     role: Role,
-    patience: Duration,
+    time_limit: Duration,
     /// Whether the last call that wanted the router waited for it in vain.
     silent: AtomicBool,
     /// Pools of networks that are being made: since when. An address that is asked for there is no
@@ -186,14 +186,14 @@ fn hint(error: &CallError) -> String {
 impl Plugin {
     /// A plugin for the router behind this client.
     pub fn new(router: Client, role: Role) -> Self {
-        Self::with_patience(router, role, ANSWER_TIMEOUT)
+        Self::with_timeout(router, role, ANSWER_TIMEOUT)
     }
 
-    fn with_patience(router: Client, role: Role, patience: Duration) -> Self {
+    fn with_timeout(router: Client, role: Role, time_limit: Duration) -> Self {
         Self {
             router,
             role,
-            patience,
+            time_limit,
             silent: AtomicBool::new(false),
             fresh: Mutex::default(),
             kept_addresses: KeptAddresses::default(),
@@ -205,7 +205,7 @@ impl Plugin {
     async fn router(&self) -> Result<&Client, PluginError> {
         if self.silent.load(Ordering::Relaxed) {
             // Any answer will do, an error too: it comes again, in a moment, to the call itself.
-            let limit = self.patience / PART;
+            let limit = self.time_limit / PART;
             let answered = timeout(limit, self.router.network()).await;
             answered.map_err(|_| PluginError::Silent(limit)).map(drop)?;
             self.silent.store(false, Ordering::Relaxed);

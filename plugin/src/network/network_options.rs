@@ -133,7 +133,7 @@ mod tests {
             let said = read(&[wrong]).unwrap_err().to_string();
             assert!(said.contains(wrong.0), "{said}");
         }
-        let strange = read(&[("weft.network", "a b")]).unwrap();
-        assert!(strange.key(None, &default_network()).is_err());
+        let invalid = read(&[("weft.network", "a b")]).unwrap();
+        assert!(invalid.key(None, &default_network()).is_err());
     }
 }

@@ -469,10 +469,10 @@ async fn a_router_that_hangs_never_hangs_dockerd() {
     let folder = TempDir::new().unwrap();
     let socket = folder.path().join("weft.sock");
     let _mute = UnixListener::bind(&socket).unwrap();
-    let patience = Duration::from_millis(800);
+    let time_limit = Duration::from_millis(800);
     let dockerd = || {
         let client = Client::new(&socket);
-        Dockerd(Plugin::with_patience(client, Role::Host, patience))
+        Dockerd(Plugin::with_timeout(client, Role::Host, time_limit))
     };
     let pool = "weftlocal-10.32.0.0/16-10.32.0.0/16-00000001";
     for (call, body, why) in [

@@ -40,7 +40,7 @@ impl HeldSocket {
         let (listener, file) = listen().map_err(cannot("listen on", path))?;
         let path = path.to_owned();
         let held = Self { path, file };
-        own_socket::vouch(&held.path)?;
+        own_socket::mark_as_ours(&held.path)?;
         Ok((held, listener))
     }
 
@@ -51,7 +51,7 @@ impl HeldSocket {
 
     /// Comes back when the file is not there any more.
     pub async fn lost(&self) -> Loss {
-        let mut looks = tokio::time::interval(LOOK);
+        let mut looks = tokio::time::interval(POLL_INTERVAL);
         loop {
             looks.tick().await;
             if let Some(loss) = self.loss() {
@@ -88,7 +88,7 @@ fn number(path: &Path) -> io::Result<(u64, u64)> {
 }
 
 /// How often the file is looked at.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -99,8 +99,8 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("x.sock");
         let (held, listener) = HeldSocket::bind(&path).unwrap();
-        let patience = LOOK * 3;
-        let lost = tokio::time::timeout(patience, held.lost()).await;
+        let timeout = POLL_INTERVAL * 3;
+        let lost = tokio::time::timeout(timeout, held.lost()).await;
         assert!(lost.is_err(), "{lost:?}");
         fs::remove_file(&path).unwrap();
         assert_eq!(held.lost().await, Loss::Deleted);

@@ -1,6 +1,6 @@
 //! Sockets that are ours to replace and to delete, told from those of other programs.
 //!
-//! Beside a socket that we made is a note with the number of its file. Only what the note vouches for is
+//! Beside a socket that we made is a note with the number of its file. Only what the note names is
 //! taken away, wherever `--socket` and the like lead. What an earlier release made has no note: it is ours if
 //! a program like this one listens on it, or nobody does and it is called weft's, or Weave Net's.
 
@@ -43,7 +43,7 @@ pub fn remove(path: &Path) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// The note cannot be written; a later run does not take the socket for ours then.
-pub fn vouch(path: &Path) -> anyhow::Result<()> {
+pub fn mark_as_ours(path: &Path) -> anyhow::Result<()> {
     let made = fs::symlink_metadata(path).map_err(cannot("look at", path))?;
     let note = note_of(path);
     fs::write(&note, marks(&made)).map_err(cannot("write", &note))
@@ -168,13 +168,13 @@ mod tests {
         let path = dir.path().join("x.sock");
         remove(&path).unwrap();
         drop(UnixListener::bind(&path).unwrap());
-        vouch(&path).unwrap();
+        mark_as_ours(&path).unwrap();
         assert!(is_own(&path));
         remove(&path).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
         drop(UnixListener::bind(&path).unwrap());
-        vouch(&path).unwrap();
+        mark_as_ours(&path).unwrap();
         fs::remove_file(&path).unwrap();
         drop(UnixListener::bind(&path).unwrap());
         let error = remove(&path).unwrap_err().to_string();

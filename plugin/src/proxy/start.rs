@@ -90,7 +90,7 @@ impl Proxy {
             docker: Some(found.names),
         };
         let options = AttachOptions {
-            patience: Some(ADDRESS_TIMEOUT),
+            timeout: Some(ADDRESS_TIMEOUT),
             multicast_route: !is_on(env.iter().map(String::as_str), NO_MULTICAST_ROUTE),
             network,
             ..AttachOptions::default()

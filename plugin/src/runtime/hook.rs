@@ -73,11 +73,11 @@ fn state() -> anyhow::Result<State> {
 }
 
 async fn attach(client: &Client, state: State) -> anyhow::Result<()> {
-    let patience = match late::is_router_near(client.socket()) {
+    let timeout = match late::is_router_near(client.socket()) {
         true => ABSENCE,
         false => Duration::ZERO,
     };
-    match attach_container(client, &state, patience).await {
+    match attach_container(client, &state, timeout).await {
         Err(absent) if is_absence(&absent) => {
             late::leave(client.socket(), &state).map_err(|error| {
                 let text = format!("{absent}, and the container cannot wait for it: {error}");

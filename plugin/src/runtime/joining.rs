@@ -69,7 +69,7 @@ pub(super) async fn attach_container(
             .or_else(named_by_host),
     };
     let options = AttachOptions {
-        patience: Some(ADDRESS_TIMEOUT),
+        timeout: Some(ADDRESS_TIMEOUT),
         multicast_route: !bundle.keeps_multicast(),
         network: wanted,
         ..AttachOptions::default()
@@ -136,13 +136,15 @@ async fn has_our_driver(networks: &[DockerNetwork]) -> bool {
         }
         false
     };
-    timeout(patience(networks), ask).await.unwrap_or_default()
+    timeout(answer_timeout(networks), ask)
+        .await
+        .unwrap_or_default()
 }
 
 /// How long Docker may take to answer. Before a container's first start it has told nobody the ids of its networks, so nothing
 /// but the answer keeps the container from getting a second interface, with which it does not start. While dockerd itself
 /// starts it does not answer, but then the container is not new.
-fn patience(networks: &[DockerNetwork]) -> Duration {
+fn answer_timeout(networks: &[DockerNetwork]) -> Duration {
     let is_first_start = networks.iter().any(|network| network.id.is_empty());
     if is_first_start { FIRST_ANSWER } else { ANSWER }
 }
@@ -229,7 +231,10 @@ mod tests {
             name: "weft".to_owned(),
             id: id.to_owned(),
         };
-        assert_eq!(patience(&[network("e4cd"), network("")]), FIRST_ANSWER);
-        assert_eq!(patience(&[network("e4cd")]), ANSWER);
+        assert_eq!(
+            answer_timeout(&[network("e4cd"), network("")]),
+            FIRST_ANSWER
+        );
+        assert_eq!(answer_timeout(&[network("e4cd")]), ANSWER);
     }
 }

@@ -34,7 +34,7 @@ pub(super) async fn attach_again(
 /// How each address was attached: most without options.
 fn as_before(kept: &Attachments, held: &[Cidr]) -> Vec<(Vec<AddressSpec>, AttachOptions)> {
     let plain = AttachOptions {
-        patience: Some(ADDRESS_TIMEOUT),
+        timeout: Some(ADDRESS_TIMEOUT),
         // Those that it had come back by themselves; somebody may have chosen others than Docker's.
         own_names: !kept.has_names,
         ..AttachOptions::default()

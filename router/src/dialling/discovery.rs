@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_tell_is_bounded() {
+    fn advertised_addresses_are_bounded() {
         let (mut discovery, mut rng, now) = start();
         let many: Vec<_> = (0..200).map(addr).collect();
         for n in 0..u16::try_from(MAX_PEERS + 10).unwrap() {

@@ -117,7 +117,7 @@ pub fn decide_flood(
     }
 }
 
-/// Whether a frame speaks from an address that was taken from its container. Rings born apart may
+/// Whether a frame speaks from an address that was taken from its container. Independent rings may
 /// have given one address out twice; when they meet, one of the two falls silent.
 fn in_conflict(frame: &Frame<'_>, view: &View<'_>) -> bool {
     let is_taken = |addr| view.conflicts.binary_search(&addr).is_ok();

@@ -264,7 +264,7 @@ impl MacTable {
             .collect()
     }
 
-    /// Whether somebody vouches for where `mac` is, so that no frame moves it.
+    /// Whether `mac` was registered where it is, so that no frame moves it.
     pub fn is_registered(&self, network: Network, mac: MacAddr) -> bool {
         self.registered_at((network, mac)).next().is_some()
     }

@@ -189,8 +189,8 @@ impl Router {
                 .filter(|(peer, _)| self.conns.peers.get(peer) == Some(&conn))
             {
                 self.conns.peers.remove(&peer);
-                match self.heir(conn, link) {
-                    Some(heir) => self.install(heir, InheritedState::of(up), now),
+                match self.successor(conn, link) {
+                    Some(successor) => self.install(successor, InheritedState::of(up), now),
                     None => {
                         self.disconnected(peer, ended, up.announced, now);
                         self.datapath_gone(peer, matches!(end, End::Closed(_)), now);
@@ -208,12 +208,16 @@ impl Router {
     }
 
     /// A connection of the same run of the peer that only waited to be told to go on.
-    fn heir(&self, conn: ConnId, link: &Link) -> Option<ConnId> {
+    fn successor(&self, conn: ConnId, link: &Link) -> Option<ConnId> {
         let uid = link.hello.as_ref()?.uid;
-        let same_run = |heir: &ConnId| {
-            let heir = self.conns.links.get(heir);
-            heir.is_some_and(|heir| {
-                !heir.is_held() && heir.hello.as_ref().is_some_and(|hello| hello.uid == uid)
+        let same_run = |successor: &ConnId| {
+            let successor = self.conns.links.get(successor);
+            successor.is_some_and(|successor| {
+                !successor.is_held()
+                    && successor
+                        .hello
+                        .as_ref()
+                        .is_some_and(|hello| hello.uid == uid)
             })
         };
         self.waiting_for(conn).into_iter().find(same_run)

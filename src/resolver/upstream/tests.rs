@@ -173,25 +173,25 @@ async fn where_nobody_replies_the_errors_of_others_still_count() {
         Server::start(None).await,
         Server::start(Some(REFUSED)).await,
     ];
-    let patience = Duration::from_millis(900);
-    assert_eq!(code(&[&silent, &refuses], patience).await, Some(REFUSED));
-    assert_eq!(code(&[&refuses, &silent], patience).await, Some(REFUSED));
-    assert_eq!(code(&[&silent], patience).await, None);
+    let time_limit = Duration::from_millis(900);
+    assert_eq!(code(&[&silent, &refuses], time_limit).await, Some(REFUSED));
+    assert_eq!(code(&[&refuses, &silent], time_limit).await, Some(REFUSED));
+    assert_eq!(code(&[&silent], time_limit).await, None);
 }
 
 /// The response code that is passed on when these servers are there.
-async fn code(servers: &[&Server], patience: Duration) -> Option<u8> {
-    let (_file, upstream) = upstream(servers, patience);
+async fn code(servers: &[&Server], time_limit: Duration) -> Option<u8> {
+    let (_file, upstream) = upstream(servers, time_limit);
     let reply = upstream.ask(QUERY, Transport::Udp).await?;
     Some(reply[3] & 15)
 }
 
-fn upstream(servers: &[&Server], patience: Duration) -> (tempfile::NamedTempFile, Upstream) {
+fn upstream(servers: &[&Server], time_limit: Duration) -> (tempfile::NamedTempFile, Upstream) {
     let lines = servers
         .iter()
         .map(|s| format!("nameserver {}\n", s.address));
     let file = written(&lines.collect::<String>());
-    let upstream = Upstream::new(vec![file.path().to_owned()], Vec::new(), patience);
+    let upstream = Upstream::new(vec![file.path().to_owned()], Vec::new(), time_limit);
     (file, upstream)
 }
 

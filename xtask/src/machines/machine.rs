@@ -181,7 +181,7 @@ impl<'a> Machine<'a> {
             } else if begin.elapsed() > BOOT {
                 return Err(format!("{} does not shut down", self.name));
             }
-            thread::sleep(PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -261,7 +261,7 @@ impl<'a> Machine<'a> {
                         self.name
                     ));
                 }
-                Err(_) => thread::sleep(PAUSE),
+                Err(_) => thread::sleep(POLL_INTERVAL),
             }
         }
     }
@@ -277,4 +277,4 @@ impl Drop for Machine<'_> {
 const PREFIX: &str = "weft-machines-";
 /// How long an emulated machine may take to start or to shut down while others do.
 const BOOT: Duration = Duration::from_secs(600);
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);

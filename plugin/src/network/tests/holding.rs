@@ -105,7 +105,7 @@ fn an_address_without_an_interface_is_freed_at_the_second_look() {
 #[tokio::test]
 async fn a_subnet_docker_does_not_take_is_not_offered_again() {
     let router = FakeRouter::start();
-    let dockerd = Dockerd(Plugin::with_patience(
+    let dockerd = Dockerd(Plugin::with_timeout(
         router.client.clone(),
         Role::Host,
         Duration::from_millis(400),

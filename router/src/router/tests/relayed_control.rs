@@ -130,10 +130,10 @@ fn a_connection_that_is_not_relayed_takes_the_place_of_an_attempt() {
 fn one_that_took_over_from_another_that_is_relayed_is_not_the_last_word() {
     let mut net = behind_nats();
     net.run(Duration::from_secs(30));
-    let (heir, dialler) = (net.nodes[1].name, net.nodes[2].name);
-    let first = net.nodes[2].router.conns.peers[&heir];
+    let (successor, dialler) = (net.nodes[1].name, net.nodes[2].name);
+    let first = net.nodes[2].router.conns.peers[&successor];
     let again = Candidate {
-        peer: heir,
+        peer: successor,
         address: net.nodes[1].udp_from,
         relayed: true,
     };
