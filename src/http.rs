@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use axum::extract::{FromRequest, FromRequestParts, Path, State};
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
@@ -196,6 +196,7 @@ fn control(node: Node) -> Router {
         .route(routes::BINDING, put(bind).delete(unbind))
         .route(routes::EXPOSE, post(expose).delete(hide))
         .fallback(async || Failure::missing("no such path or method"))
+        .method_not_allowed_fallback(wrong_method)
         .with_state(node)
 }
 
@@ -226,6 +227,11 @@ fn answer<T: Serialize + 'static>(answer: Answer<T>) -> Response {
         Ok(answer) if (&answer as &dyn Any).is::<()>() => StatusCode::NO_CONTENT.into_response(),
         answer => answer.map(Json).into_response(),
     }
+}
+
+async fn wrong_method(method: Method) -> (StatusCode, Failure) {
+    let why = format!("this path does not take {method}; the header Allow lists what it takes");
+    (StatusCode::METHOD_NOT_ALLOWED, Failure::bad(why))
 }
 
 async fn brief(State(node): State<Node>) -> Answer<Json<Report>> {
@@ -358,6 +364,8 @@ mod tests {
                     reply.send(Ok(())).unwrap();
                 } else if let Request::Prime(_, reply) = request {
                     reply.send(Err(Failure::taken("no"))).unwrap();
+                } else if let Request::RemovePolicy(name, reply) = request {
+                    reply.send(Err(Failure::missing(name))).unwrap();
                 } else if let Request::Lookup(_, reply) = request {
                     let cidrs = vec!["10.32.0.1/12".parse().unwrap()];
                     reply.send(Ok(api::Addresses { cidrs })).unwrap();
@@ -382,7 +390,19 @@ mod tests {
             r#"{"error":"the request's body: missing field `subnet` at line 1 column 2"}"#;
         let no_address =
             r#"{"error":"Cannot parse `ip` with value `x`: invalid IP address syntax"}"#;
+        let no_method =
+            r#"{"error":"this path does not take GET; the header Allow lists what it takes"}"#;
         for (method, path, body, status, answer) in [
+            ("GET", "/stop", "", "405", no_method),
+            ("DELETE", "/policies/web", "", "404", r#"{"error":"web"}"#),
+            ("DELETE", "/policies/test", "", "404", r#"{"error":"test"}"#),
+            (
+                "DELETE",
+                "/policies/denied",
+                "",
+                "404",
+                r#"{"error":"denied"}"#,
+            ),
             ("PUT", "/name", name, "204", ""),
             ("GET", "/ip/a", "", "200", r#"{"cidrs":["10.32.0.1/12"]}"#),
             ("POST", "/prime", "", "409", r#"{"error":"no"}"#),

@@ -27,11 +27,17 @@ pub(super) fn routes() -> Router<Node> {
     let set_labels = ask(|(OfPath(container), Body(labels)), reply| {
         Request::SetLabels(container, labels, reply)
     });
+    // These two paths hide the policies that have their names.
+    let remove_test = ask(|(), reply| Request::RemovePolicy("test".to_owned(), reply));
+    let remove_denied = ask(|(), reply| Request::RemovePolicy("denied".to_owned(), reply));
     Router::new()
         .route(routes::POLICIES, get(policies).put(apply))
         .route(routes::POLICY, delete(remove))
-        .route(routes::POLICIES_TEST, post(test))
-        .route(routes::POLICIES_DENIED, get(denied_traffic))
+        .route(routes::POLICIES_TEST, post(test).delete(remove_test))
+        .route(
+            routes::POLICIES_DENIED,
+            get(denied_traffic).delete(remove_denied),
+        )
         .route(routes::LABELS, put(set_labels))
 }
 
