@@ -276,7 +276,8 @@ impl Config {
     }
 }
 
-fn mesh(args: &LaunchArgs, password: bool) -> Result<MeshConfig, ConfigError> {
+/// The part of the arguments that is about connections.
+pub(crate) fn mesh(args: &LaunchArgs, password: bool) -> Result<MeshConfig, ConfigError> {
     let args_mesh = &args.mesh;
     let advertised = args_mesh.advertise_address.iter();
     let advertised = advertised.map(|at| SocketAddr::new(at.ip, at.port.unwrap_or(args_mesh.port)));

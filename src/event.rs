@@ -73,6 +73,7 @@ pub(crate) enum Request {
     /// The cluster's name, which is part of every key made from a password.
     Cluster(Reply<String>),
     Settings(Reply<api::Settings>),
+    ChangeSetting(String, api::ChangeSetting, Reply<()>),
     Passwords(Reply<api::Passwords>),
     AddPassword(Psk, Reply<api::AddedPassword>),
     RemovePassword(String, api::RemovePassword, Reply<()>),

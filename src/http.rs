@@ -123,6 +123,8 @@ fn control(node: Node) -> Router {
     let remove_password =
         ask(|(Segment(id), Body(how)), reply| Request::RemovePassword(id, how, reply));
     let settings = ask(|(), reply| Request::Settings(reply));
+    let change_setting =
+        ask(|(Segment(name), Body(body)), reply| Request::ChangeSetting(name, body, reply));
     let connect = ask(|Body(body), reply| Request::Connect(body, reply));
     let forget = ask(|Body(body), reply| Request::Forget(body, reply));
     let reset_prepare = ask(|(), reply| Request::ResetPrepare(reply));
@@ -169,6 +171,7 @@ fn control(node: Node) -> Router {
         .merge(services::routes())
         .merge(restarts::routes())
         .route(routes::SETTINGS, get(settings))
+        .route(routes::SETTING, put(change_setting))
         .route(routes::LOG_LEVEL, put(set_log_level))
         .route(routes::CONNECT, post(connect))
         .route(routes::FORGET, post(forget))

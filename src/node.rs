@@ -319,7 +319,7 @@ impl Node {
         for input in inputs {
             match input {
                 Input::Stop => return Next::Stop,
-                Input::Settings(args) => self.take_settings(*args),
+                Input::Settings(args) => self.reload_settings(&args),
                 Input::Request(request) => self.handle_request(request).await,
                 Input::Accepted { stream, remote } => {
                     if let Some(conn) = self.peer.router.handle_accepted(remote, Instant::now()) {

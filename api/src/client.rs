@@ -30,10 +30,10 @@ use weft_wire::NetworkKey;
 
 use crate::survey::{Located, Survey};
 use crate::types::{
-    AddName, AddPassword, AddedPassword, Bind, Connect, Expose, Forget, Found, HandedOver, Hide,
-    JoinNetwork, LogLevel, Network, NetworkUsers, Passwords, Refusal, RemoveNames, RemovePassword,
-    RemovedNames, Revoke, Revoked, SetLogLevel, Settings, TakenOver, Unbind, UsedNetwork,
-    UsedNetworks,
+    AddName, AddPassword, AddedPassword, Bind, ChangeSetting, Connect, Expose, Forget, Found,
+    HandedOver, Hide, JoinNetwork, LogLevel, Network, NetworkUsers, Passwords, Refusal,
+    RemoveNames, RemovePassword, RemovedNames, Revoke, Revoked, SetLogLevel, Settings, TakenOver,
+    Unbind, UsedNetwork, UsedNetworks,
 };
 use crate::{Cidr, ContainerId, Report, routes, values};
 
@@ -118,6 +118,12 @@ impl Client {
     pub async fn set_log_level(&self, level: LogLevel) -> Called<()> {
         let request = Some(&SetLogLevel { level });
         self.tell(Method::PUT, routes::LOG_LEVEL, request).await
+    }
+
+    /// Changes a setting until the router is reloaded or restarted.
+    pub async fn change_setting(&self, name: &str, request: &ChangeSetting) -> Called<()> {
+        self.tell(Method::PUT, &routes::setting(name), Some(request))
+            .await
     }
 
     /// What the router was started with.

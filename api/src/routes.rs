@@ -67,6 +67,8 @@ pub const SERVICE_CLIENT: &str = "/clients/{container}";
 pub const LOG_LEVEL: &str = "/log-level";
 /// `GET`: [`Settings`].
 pub const SETTINGS: &str = "/settings";
+/// `PUT` with [`ChangeSetting`]: 204.
+pub const SETTING: &str = "/settings/{name}";
 /// `POST` with [`Connect`]: 204.
 pub const CONNECT: &str = "/connect";
 /// `POST` with [`Forget`]: 204.
@@ -130,6 +132,7 @@ macro_rules! filled {
 }
 
 filled! {
+    setting(name: &str) = SETTING;
     password(id: &str) = PASSWORD;
     policy(name: &str) = POLICY;
     gateway(name: &str) = GATEWAY;

@@ -441,6 +441,14 @@ pub struct Settings {
     pub settings: Vec<Setting>,
 }
 
+/// `PUT /settings/{name}`: a value that holds until the router is reloaded or restarted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeSetting {
+    /// As it would be typed, lists with commas; empty for the default.
+    pub value: String,
+}
+
 /// One setting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
@@ -448,7 +456,7 @@ pub struct Setting {
     pub name: String,
     /// As it would be typed, lists with commas; of a password only that there is one.
     pub value: String,
-    /// `default`, `command line`, a variable, or a key with the path of the configuration file.
+    /// `default`, `command line`, `weft set`, a variable, or a key with the path of the configuration file.
     pub from: String,
 }
 

@@ -14,6 +14,7 @@ pub(crate) mod passwords;
 pub(crate) mod peers;
 pub(crate) mod policy;
 pub(crate) mod service;
+mod settings;
 pub(crate) mod setup;
 mod status;
 
@@ -36,6 +37,7 @@ use self::passwords::{PASSWORD_HELP, PasswordArgs};
 use self::peers::{ConnectArgs, ForgetArgs, RevokeArgs, RmpeerArgs};
 use self::policy::{POLICY_HELP, PolicyArgs};
 use self::service::{SERVICE_HELP, ServiceArgs};
+pub use self::settings::SetArgs;
 use self::setup::{SetupArgs, SetupCniArgs};
 pub use self::status::{PartCommand, ReportArgs, StatusArgs, StatusPart};
 use crate::capture::{CAPTURE_HELP, CaptureArgs};
@@ -197,6 +199,8 @@ pub enum ClientCommand {
     /// `/etc/weft/weft.toml` (WEFT_CONFIG) has the long flags of `weft launch` as keys, and `peers`. Flags and
     /// variables win over it. `systemctl reload weft` has the router take over what changed there.
     Settings,
+    /// Change a setting of the running router, until it is reloaded or restarted
+    Set(SetArgs),
     /// Change what the running router logs, until it is started anew
     LogLevel {
         /// Lines of this level and above

@@ -6,7 +6,7 @@ use clap::Command;
 type Example = (&'static str, &'static str);
 
 /// Those of each command that has none in its own text.
-pub const ALL: [(&str, &[Example]); 33] = [
+pub const ALL: [(&str, &[Example]); 34] = [
     (
         "launch",
         &[
@@ -146,6 +146,13 @@ pub const ALL: [(&str, &[Example]); 33] = [
                 "weft state edit",
                 "after `weft stop`; what you save is checked",
             ),
+        ],
+    ),
+    (
+        "set",
+        &[
+            ("weft set trusted-subnets 10.0.0.0/16", "without a restart"),
+            ("weft set trusted-subnets", "none again"),
         ],
     ),
     ("log-level", &[("weft log-level debug", "")]),

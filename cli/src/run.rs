@@ -90,6 +90,11 @@ impl Caller {
                 let found = client.settings().await?;
                 self.show(&found, |found| settings::text(&found.settings))
             }
+            ClientCommand::Set(args) => {
+                let (name, value) = (args.name.replace('_', "-"), args.values.join(","));
+                let request = weft_api::types::ChangeSetting { value };
+                Ok(client.change_setting(&name, &request).await?)
+            }
             ClientCommand::LogLevel { level } => Ok(client.set_log_level(level.into()).await?),
             ClientCommand::Rmpeer(args) => self.rmpeer(&args.peers).await,
             ClientCommand::Revoke(args) => self.revoke(args).await,

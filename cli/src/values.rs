@@ -47,6 +47,14 @@ pub fn parse<P: Parser>(words: &[OsString]) -> Result<ParsedCommand<P>, Error> {
     parse_with(words, ConfigFile::read)
 }
 
+/// As [`parse`], but without the configuration file.
+///
+/// # Errors
+/// As there.
+pub fn parse_without_file<P: Parser>(words: &[OsString]) -> Result<ParsedCommand<P>, Error> {
+    parse_with(words, || Ok(ConfigFile::default()))
+}
+
 fn parse_with<P: Parser>(
     words: &[OsString],
     file: impl FnOnce() -> anyhow::Result<ConfigFile>,

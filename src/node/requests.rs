@@ -71,6 +71,9 @@ impl Node {
                 let settings = self.config.settings.clone();
                 send(reply, Ok(api::Settings { settings }));
             }
+            Request::ChangeSetting(name, body, reply) => {
+                send(reply, self.change_setting(&name, &body.value));
+            }
             Request::Passwords(reply) => send(reply, Ok(self.passwords())),
             Request::AddPassword(psk, reply) => {
                 let added = self.add_password(&psk);

@@ -5,68 +5,110 @@ use std::time::Instant;
 
 use tracing::{info, warn};
 use weft_api::types::Setting;
-use weft_cli::LaunchArgs;
+use weft_cli::{LaunchArgs, values};
 
 use super::Node;
-use crate::config::{Config, Run};
-use crate::log;
+use crate::event::Failure;
+use crate::{config, log};
+
+/// The settings that can change without a restart.
+const RELOADABLE: [&str; 5] = [
+    "advertise-address",
+    "conn-limit",
+    "log-level",
+    "peers",
+    "trusted-subnets",
+];
 
 impl Node {
-    /// Takes over what is different from before, and says what holds only after a restart.
-    pub(super) fn take_settings(&mut self, args: LaunchArgs) {
-        let before = std::mem::take(&mut self.config.settings);
-        let take = |Setting { name, value, from }: &Setting| {
-            let taken = match name.as_str() {
-                "log-level" => log::set_level(args.log_level.into()).map_err(str::to_owned),
-                "peers" => self.change_targets(&before, &args.peers),
-                "advertise-address" | "conn-limit" | "trusted-subnets" => self.change_mesh(&args),
-                _ => {
-                    warn!("{name} is now {value:?} ({from}): it takes effect after a restart");
-                    return false;
-                }
-            };
-            match &taken {
-                Ok(()) => info!("{name} is {value:?} now ({from})"),
-                Err(why) => warn!("{name} is not changed: {why}"),
+    /// Applies the settings that differ from those in force, and logs which of them need a restart.
+    pub(super) fn reload_settings(&mut self, args: &LaunchArgs) {
+        let before = self.config.settings.clone();
+        let take = |setting: &Setting| {
+            let Setting { name, value, from } = setting;
+            if !RELOADABLE.contains(&name.as_str()) {
+                warn!("{name} is now {value:?} ({from}): it takes effect after a restart");
+                return false;
             }
-            taken.is_ok()
+            let applied = self.apply_setting(setting, args);
+            applied
+                .inspect_err(|why| warn!("{name} is not changed: {why}"))
+                .is_ok()
         };
-        let settings = in_force(&before, args.settings.clone(), take);
-        self.config.settings = settings;
+        self.config.settings = in_force(&before, args.settings.clone(), take);
     }
 
-    /// Takes over where others reach us, how many connections there may be, and which networks are trusted.
-    fn change_mesh(&mut self, args: &LaunchArgs) -> Result<(), String> {
-        let run = Run {
-            own: self.config.name,
-            uid: self.config.uid,
-            started: self.config.started,
-            password: self.config.mesh.password,
+    /// `weft set`: gives one setting a value as it would be typed, or its default if that is empty.
+    pub(super) fn change_setting(&mut self, name: &str, value: &str) -> Result<(), Failure> {
+        let at = self.config.settings.iter().position(|old| old.name == name);
+        let Some(at) = at.filter(|_| RELOADABLE.contains(&name)) else {
+            let why = match at {
+                Some(_) => format!("{name} cannot change while the router runs"),
+                None => format!("there is no setting {name}"),
+            };
+            let hint = format!(
+                "these can change without a restart: {}",
+                RELOADABLE.join(", ")
+            );
+            return Err(Failure::bad(why).hint(hint));
         };
-        let fresh = Config::new(args, &self.config.host.socket, run).map_err(|e| e.to_string())?;
-        let (now, mesh) = (Instant::now(), &mut self.config.mesh);
-        if mesh.conn_limit != fresh.mesh.conn_limit {
-            mesh.conn_limit = fresh.mesh.conn_limit;
-            self.peer.router.set_conn_limit(mesh.conn_limit, now);
-        }
-        if mesh.trusted != fresh.mesh.trusted {
-            mesh.trusted = fresh.mesh.trusted;
-            mesh.trusted_subnets = fresh.mesh.trusted_subnets;
-            let trusted = mesh.trusted_subnets.clone();
-            self.datapaths
-                .vxlan
-                .set_off(self.config.fast_datapath().off);
-            self.review_fast_datapath();
-            self.peer.router.set_trusted(trusted, now);
-        }
-        self.config.mesh.advertised = fresh.mesh.advertised;
-        self.peer.set_info(self.config.peer_info(), now);
+        // Addresses without a port have ours.
+        let port = format!("--port={}", self.config.mesh.port);
+        let args = match name {
+            "peers" => parse_launch(&[&port, "--", value]),
+            _ => parse_launch(&[&port, &format!("--{name}={value}")]),
+        };
+        let args = args.map_err(Failure::bad)?;
+        let parsed = args.settings.iter().find(|new| new.name == name);
+        let setting = Setting {
+            name: name.to_owned(),
+            value: parsed.map(|new| new.value.clone()).unwrap_or_default(),
+            from: "weft set".to_owned(),
+        };
+        self.apply_setting(&setting, &args).map_err(Failure::bad)?;
+        self.config.settings[at] = setting;
         Ok(())
     }
 
+    /// Puts one of the [`RELOADABLE`] settings into force, as it is in `args`.
+    fn apply_setting(&mut self, setting: &Setting, args: &LaunchArgs) -> Result<(), String> {
+        let Setting { name, value, from } = setting;
+        let now = Instant::now();
+        let fresh = config::mesh(args, self.config.mesh.password).map_err(|e| e.to_string());
+        match name.as_str() {
+            "advertise-address" => {
+                self.config.mesh.advertised = fresh?.advertised;
+                self.peer.set_info(self.config.peer_info(), now);
+            }
+            "conn-limit" => {
+                self.config.mesh.conn_limit = args.mesh.conn_limit;
+                self.peer.router.set_conn_limit(args.mesh.conn_limit, now);
+            }
+            "log-level" => log::set_level(args.log_level.into())?,
+            "peers" => self.change_targets(&args.peers)?,
+            "trusted-subnets" => self.change_trusted(fresh?, now),
+            _ => return Err("it needs a restart".to_owned()),
+        }
+        info!("{name} is {value:?} now ({from})");
+        Ok(())
+    }
+
+    fn change_trusted(&mut self, fresh: config::MeshConfig, now: Instant) {
+        self.config.mesh.trusted = fresh.trusted;
+        self.config.mesh.trusted_subnets = fresh.trusted_subnets.clone();
+        let off = self.config.fast_datapath().off;
+        self.datapaths.vxlan.set_off(off);
+        self.review_fast_datapath();
+        self.peer.router.set_trusted(fresh.trusted_subnets, now);
+    }
+
     /// Connects to those that are new among the peers given, and to those that are gone from them no more.
-    fn change_targets(&mut self, before: &[Setting], given: &[String]) -> Result<(), String> {
-        let peers = before.iter().find(|setting| setting.name == "peers");
+    fn change_targets(&mut self, given: &[String]) -> Result<(), String> {
+        let peers = self
+            .config
+            .settings
+            .iter()
+            .find(|setting| setting.name == "peers");
         let before = peers.iter().flat_map(|peers| peers.value.split(','));
         let before: BTreeSet<&str> = before.filter(|peer| !peer.is_empty()).collect();
         let now: BTreeSet<&str> = given.iter().map(String::as_str).collect();
@@ -82,6 +124,23 @@ impl Node {
         self.peer.router.forget(&gone, now);
         Ok(())
     }
+}
+
+/// Reads arguments by the rules of `weft launch`, or says in one line what is wrong with them.
+fn parse_launch(arguments: &[&str]) -> Result<LaunchArgs, String> {
+    #[derive(clap::Parser)]
+    enum Weft {
+        Launch(LaunchArgs),
+    }
+    let words = ["weft", "launch"].iter().chain(arguments).map(Into::into);
+    let asked = values::parse_without_file(&words.collect::<Vec<_>>()).map_err(|error| {
+        let text = error.to_string();
+        let why = text.split("\n\n").next().unwrap_or_default();
+        why.trim_start_matches("error: ").replace("\n ", "")
+    })?;
+    let Weft::Launch(mut args) = asked.parsed;
+    args.settings = asked.settings;
+    Ok(args)
 }
 
 /// The settings as they are now, but for those with another value that is not taken over.

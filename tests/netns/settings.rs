@@ -1,10 +1,58 @@
-//! Settings from the configuration file, at the start and when the file is read again.
+//! Settings from the configuration file, at the start and when the file is read again, and by `weft set`.
 
 use weft_api::report::Overlay;
 
 use super::support::{Lab, SOON, connections, ensure, eventually, possible};
 
 const FILE: &str = "/run/weft.toml";
+
+#[test]
+fn set_changes_one_setting_of_the_running_router_or_says_why_not() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("set", 2, 0);
+    let trusted = "--trusted-subnets=198.18.0.0/24";
+    lab.ok("host1", &["weft", "launch", trusted]);
+    lab.ok("host2", &["weft", "launch"]);
+    let set = |words: &[&str]| lab.exec("host2", &[&["weft", "set"], words].concat());
+    let becomes = |fast: bool| {
+        eventually("the frames take the other datapath", SOON, || {
+            let report = lab.report("host2");
+            let mut overlays = connections(&report, "host1")
+                .into_iter()
+                .filter_map(|link| link.overlay);
+            let is_so = overlays.any(|overlay| (overlay == Overlay::Fastdp) == fast);
+            ensure(is_so, format!("{:?}", report.router.connections))
+        });
+    };
+    set(&["peers", "host1"]).success();
+    becomes(false);
+    set(&["trusted-subnets", "10.1.0.0/16", "198.18.0.0/24"]).success();
+    becomes(true);
+    set(&["conn_limit", " 7"]).success();
+    for (words, why) in [
+        (["trusted-subnets", "10.0.0.0/33"], "/0 to /32"),
+        (["conn-limit", "many"], "many is no number"),
+        (["log-level", "loud"], "debug"),
+        (["mtu", "1300"], "mtu cannot change while the router runs"),
+        (["colour", "red"], "there is no setting colour"),
+    ] {
+        let said = set(&words).failure(1);
+        assert!(said.contains(why), "{said}");
+    }
+    let settings = lab.ok("host2", &["weft", "settings"]);
+    let settings = settings.split_whitespace().collect::<Vec<_>>().join(" ");
+    for line in [
+        "peers host1 weft set",
+        "conn-limit 7 weft set",
+        "trusted-subnets 10.1.0.0/16,198.18.0.0/24 weft set",
+    ] {
+        assert!(settings.contains(line), "{settings}");
+    }
+    set(&["trusted-subnets"]).success();
+    becomes(false);
+}
 
 #[test]
 fn a_file_has_settings_and_what_changes_in_it_is_taken_over() {
