@@ -42,7 +42,7 @@ use tracing::{info, warn};
 
 use crate::masquerade::{self, Exposed, MasqueradeError};
 use crate::nft::{NftError, first_line};
-use changes::Changes;
+use changes::{Changes, rest_after};
 pub use error::ForwardError;
 use kept::SavedTable;
 use xtables::{Family, Kind};
@@ -318,6 +318,7 @@ async fn keep(mut wanted: watch::Receiver<Wanted>, outcomes: watch::Sender<Outco
             trouble,
             exposing: exposing.err(),
         });
+        let rested = (begun + MIN_CHECK_INTERVAL).max(Instant::now() + rest_after(begun.elapsed()));
         let exposed = if is_left { before.exposed } else { now.exposed };
         before = Wanted { exposed, ..now };
         if changed {
@@ -335,7 +336,7 @@ async fn keep(mut wanted: watch::Receiver<Wanted>, outcomes: watch::Sender<Outco
         }
         // What changes rules often changes many, and one look is enough for all. What we want ourselves is not
         // to wait for that.
-        let quiet = sleep(SETTLE_DELAY.max((begun + MIN_CHECK_INTERVAL) - Instant::now()));
+        let quiet = sleep(SETTLE_DELAY.max(rested - Instant::now()));
         tokio::select! {
             () = quiet => {}
             _ = wanted.changed() => {}

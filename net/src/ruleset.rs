@@ -14,7 +14,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
-use crate::forward::changes::Changes;
+use crate::forward::changes::{Changes, rest_after};
 use crate::nfnetlink;
 use crate::nft::{self, NftError};
 
@@ -372,7 +372,7 @@ async fn keep(
                         break;
                     }
                     // What changes rules often changes many; one look is enough for all, and a long one is taken seldom.
-                    rested = Instant::now() + SETTLE_DELAY.max(begun.elapsed() * 4).min(LONGEST);
+                    rested = Instant::now() + SETTLE_DELAY.max(rest_after(begun.elapsed()));
                 }
             }
         }
@@ -393,8 +393,6 @@ const RETRY: Duration = Duration::from_secs(5);
 const TOOL_RETRY: Duration = Duration::from_secs(60);
 /// How long to wait for further changes before a check.
 const SETTLE_DELAY: Duration = Duration::from_millis(500);
-/// The same where a look takes long.
-const LONGEST: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {

@@ -57,6 +57,26 @@ fn an_nft_without_json_keeps_strangers_out_as_well() {
 }
 
 #[test]
+fn a_large_rule_set_that_keeps_changing_is_not_listed_without_rest() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("churn", 1, 0);
+    let tool = Tool::new("[ \"$*\" = 'list chains' ] && sleep 1");
+    run(&mut tool.before_others(&lab, &["weft", "launch"])).success();
+    let (before, began) = (tool.calls("list chains"), Instant::now());
+    let churn = "for n in $(seq 100); do nft add table ip other$n; sleep 0.1; done";
+    lab.ok("host1", &["sh", "-ec", churn]);
+    let listings = tool.calls("list chains") - before;
+    // Each takes a second and is followed by three of rest.
+    let most = 2 + began.elapsed().as_secs() / 4;
+    assert!(
+        (1..=most).contains(&(listings as u64)),
+        "{listings} listings"
+    );
+}
+
+#[test]
 fn a_slow_nft_keeps_nobody_waiting() {
     if !possible() {
         return;

@@ -48,11 +48,16 @@ impl Tool {
 
     /// How many scripts it was given.
     pub(crate) fn scripts(&self) -> usize {
+        self.calls("-f -")
+    }
+
+    /// How often it was called with these arguments.
+    pub(crate) fn calls(&self, arguments: &str) -> usize {
         let calls = fs::read_to_string(self.folder.path().join("calls"));
         calls
             .unwrap()
             .lines()
-            .filter(|call| *call == "-f -")
+            .filter(|call| *call == arguments)
             .count()
     }
 }

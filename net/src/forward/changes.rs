@@ -23,11 +23,12 @@ use crate::notices::{self, Notices};
 pub(crate) struct Changes {
     /// None where the kernel has no nftables.
     told: Option<Notices>,
-    noted: Seen,
+    noted: Fingerprint,
 }
 
-/// What is compared.
-type Seen = ([(bool, Option<(u32, u32)>); 2], bool);
+/// What is compared: of each family, whether it sees bridged frames and the size of its legacy filter; and whether the
+/// host forwards IPv4.
+type Fingerprint = ([(bool, Option<(u32, u32)>); 2], bool);
 
 impl Changes {
     /// Begins to listen.
@@ -38,7 +39,7 @@ impl Changes {
         });
         Self {
             told: told.ok(),
-            noted: Seen::default(),
+            noted: Fingerprint::default(),
         }
     }
 
@@ -47,7 +48,7 @@ impl Changes {
         if let Some(told) = &self.told {
             told.drain();
         }
-        self.noted = seen();
+        self.noted = fingerprint();
     }
 
     /// Waits for a change since then.
@@ -55,16 +56,22 @@ impl Changes {
         loop {
             tokio::select! {
                 () = notices::next(self.told.as_ref()) => return,
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(POLL_INTERVAL) => {}
             }
-            if seen() != self.noted {
+            if fingerprint() != self.noted {
                 return;
             }
         }
     }
 }
 
-fn seen() -> Seen {
+/// How long to rest after a check of the rules that took this long. Where Docker or kube-proxy keep changing a large
+/// rule set, checks would otherwise follow each other and take a whole processor.
+pub(crate) fn rest_after(check: Duration) -> Duration {
+    check.saturating_mul(4).min(MAX_REST)
+}
+
+fn fingerprint() -> Fingerprint {
     let filters = FAMILIES.map(|family| {
         let legacy = family.has_legacy_filter();
         let size = legacy.then(|| legacy_size(family)).flatten();
@@ -109,4 +116,6 @@ const GET_INFO: libc::c_int = 64;
 /// The bit of `NFNLGRP_NFTABLES`, which is group 7.
 const NFTABLES_GROUP: u32 = 1 << 6;
 /// How often the legacy filter and the kernel's settings are polled.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest rest between two checks, so that a rule that was taken out is back within five seconds.
+const MAX_REST: Duration = Duration::from_secs(3);
