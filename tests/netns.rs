@@ -70,6 +70,8 @@ mod kubernetes;
 mod leftovers;
 #[path = "netns/link_layer.rs"]
 mod link_layer;
+#[path = "netns/load.rs"]
+mod load;
 #[path = "netns/machine.rs"]
 mod machine;
 #[path = "netns/macs.rs"]

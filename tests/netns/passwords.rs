@@ -3,11 +3,45 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use super::load::{HOSTS, Load};
 use super::support::{Lab, SOON, ensure, eventually, possible};
 
 const OLD: &str = "WEFT_PASSWORD=the-password-of-the-first-day";
 /// How long a host may take to find its way back with the other password.
 const BACK: Duration = Duration::from_secs(30);
+
+#[test]
+fn a_password_is_rotated_under_traffic() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("rotated", HOSTS, 1);
+    for n in 1..=HOSTS {
+        lab.ok(
+            &format!("host{n}"),
+            &["env", OLD, "weft", "launch", "host1"],
+        );
+    }
+    let load = Load::start(&lab, "weft");
+    let list = |host: &str| lab.ok(host, &["weft", "password", "list"]);
+    let all_accept = |count: usize| {
+        for n in 1..=HOSTS {
+            eventually("all hosts accept the same passwords", SOON, || {
+                let listed = list(&format!("host{n}"));
+                let by_all = listed.matches("accepted by 5 of 5 hosts").count();
+                ensure([by_all, listed.lines().count()] == [count; 2], listed)
+            });
+        }
+    };
+    all_accept(1);
+    let old = list("host1").split(' ').next().unwrap().to_owned();
+    lab.ok("host2", &["weft", "password", "add"]);
+    all_accept(2);
+    lab.ok("host4", &["weft", "password", "remove", &old]);
+    all_accept(1);
+    assert!(!list("host5").contains(&old));
+    load.ends_unharmed();
+}
 
 #[test]
 fn a_password_is_replaced_under_pings_and_a_host_that_was_away_comes_back() {
