@@ -3,7 +3,7 @@
 //! A lab of so many hosts, each with a router and no container: how long until each sees the whole mesh,
 //! then what each router sends, and takes of memory and processor, while nothing happens; then how long
 //! a new name, and a router that is launched anew, take to be known to all; then what is sent while
-//! routers go and come back. At last, what ten thousand names cost one host. The hosts share one machine, and
+//! routers go and come back. At last, what ten thousand names cost one host, and a thousand policies two. The hosts share one machine, and
 //! asking them takes time, so times are upper bounds.
 //!
 //! Invariant: the last line counts what was measured; success means that every bound held and that no
@@ -42,6 +42,8 @@ mod machine;
 mod member;
 #[path = "scale/names.rs"]
 mod names;
+#[path = "scale/policies.rs"]
+mod policies;
 #[path = "netns/ports.rs"]
 mod ports;
 #[path = "netns/services.rs"]
@@ -137,8 +139,11 @@ fn main() -> ExitCode {
         row.print();
         broken.extend(row.broken());
     }
-    let (checks, wrong) = names::measure();
-    broken.extend(wrong);
+    let mut checks = 0;
+    for (made, wrong) in [names::measure(), policies::measure()] {
+        checks += made;
+        broken.extend(wrong);
+    }
     for bound in &broken {
         println!("broken: {bound}");
     }

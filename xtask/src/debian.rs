@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::words;
+use crate::{install_packages, words};
 
 /// Where what takes minutes to get is kept, below the user's cache folder.
 pub(crate) fn cache(name: &str) -> Result<PathBuf, String> {
@@ -109,6 +109,24 @@ fn fetch(suite: &str, get: &[&str], root: &Path) -> Result<(), String> {
     }
     fs::remove_dir_all(&state).map_err(|e| format!("{}: {e}", state.display()))?;
     fs::write(&done, "").map_err(|e| format!("{}: {e}", done.display()))
+}
+
+/// Has a program below this folder take the libraries there: this machine's may be older than it needs.
+pub(crate) fn take_own_libraries(root: &Path, program: &str) -> Result<(), String> {
+    install_packages(&[("patchelf", "patchelf")])?;
+    let loader =
+        ["usr/lib64", "lib64"].map(|folder| root.join(folder).join("ld-linux-x86-64.so.2"));
+    let Some(loader) = loader.iter().find(|loader| loader.exists()) else {
+        return Err(format!("there is no loader below {}", root.display()));
+    };
+    let libraries = ["usr/lib", "lib"].map(|folder| {
+        let folder = root.join(folder).join("x86_64-linux-gnu");
+        folder.display().to_string()
+    });
+    let mut patch = Command::new("patchelf");
+    patch.arg("--set-interpreter").arg(loader);
+    patch.args(["--force-rpath", "--set-rpath", &libraries.join(":")]);
+    finish(patch.arg(root.join(program))).map(drop)
 }
 
 /// Runs a command that prints only what went wrong.

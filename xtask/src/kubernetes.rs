@@ -7,7 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{cargo, debian, needs_docker, run, take_own_libraries};
+use crate::docker::needs_docker;
+use crate::{cargo, debian, run};
 
 /// Takes the steps with `name` in theirs, with an optimised program.
 pub(crate) fn test(name: &str) -> Result<(), String> {
@@ -55,7 +56,7 @@ fn podman() -> Result<PathBuf, String> {
             "usr/lib/podman/netavark",
             "usr/sbin/runc",
         ] {
-            take_own_libraries(&root, program)?;
+            debian::take_own_libraries(&root, program)?;
         }
     }
     Ok(root)

@@ -6,16 +6,19 @@
 
 mod bench;
 mod debian;
+mod docker;
 mod fuzz;
+mod iperf;
 mod kubernetes;
 mod machines;
 mod package;
 mod prometheus;
+mod threads;
 
 use std::env;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Instant;
 
@@ -48,6 +51,8 @@ cargo xtask lint    fmt, clippy, docs, deny, the unit for systemd
 cargo xtask bench [--instructions] [NAME]
                     how long each step of a frame's way takes, or how many instructions, counted by valgrind; only
                     benches with NAME in theirs, if it is given
+cargo xtask bench --threads
+                    throughput between one host and four others, by the number of its threads (root)
 cargo xtask fuzz [SECONDS]
                     give each fuzz target inputs that lead further and further, 60 s unless told otherwise
 ";
@@ -65,10 +70,10 @@ fn main() -> ExitCode {
     let done = match args.as_slice() {
         ["check"] => lint().and_then(|()| test()),
         ["test"] => test(),
-        ["docker", "--docker", release] => docker(Some(release), ""),
-        ["docker", "--docker", release, name] => docker(Some(release), name),
-        ["docker"] => docker(None, ""),
-        ["docker", name] => docker(None, name),
+        ["docker", "--docker", release] => docker::test(Some(release), ""),
+        ["docker", "--docker", release, name] => docker::test(Some(release), name),
+        ["docker"] => docker::test(None, ""),
+        ["docker", name] => docker::test(None, name),
         ["kubernetes"] => kubernetes::test(""),
         ["kubernetes", name] => kubernetes::test(name),
         ["machines", more @ ..] => machines::run(more),
@@ -76,7 +81,7 @@ fn main() -> ExitCode {
         ["chaos", more @ ..] => chaos(more),
         ["scale"] => scale(SIZES),
         ["scale", "--peers", sizes] => scale(sizes),
-        ["docker-bench"] => docker_bench(),
+        ["docker-bench"] => docker::bench(),
         ["lint"] => lint(),
         ["dist"] => package::program().map(drop),
         ["deb"] => package::deb().map(drop),
@@ -84,6 +89,7 @@ fn main() -> ExitCode {
         ["bench"] => bench::time(""),
         ["bench", "--instructions"] => bench::count(""),
         ["bench", "--instructions", name] => bench::count(name),
+        ["bench", "--threads"] => threads::measure(),
         ["bench", name] => bench::time(name),
         ["fuzz"] => fuzz::fuzz("60"),
         ["fuzz", seconds] => fuzz::fuzz(seconds),
@@ -165,6 +171,7 @@ fn scale(sizes: &str) -> Result<(), String> {
     let mut outcomes = vec![checks("simulated", &simulated)];
     if !real.is_empty() {
         needs_namespaces()?;
+        install_packages(&[("iperf3", "iperf3"), ("ping", "iputils-ping")])?;
         let cargo = "cargo test --workspace --release --quiet --locked --test scale --";
         let words: Vec<&str> = cargo.split(' ').chain(real.iter().copied()).collect();
         outcomes.push(checks("with real routers", &words));
@@ -217,74 +224,6 @@ fn checks(name: &str, words: &[&str]) -> Result<u64, String> {
 const SIZES: &str = "20,50,100,300";
 const MOST_REAL: u16 = 50;
 
-/// The scenarios of `tests/docker.rs`. Nothing is skipped: what is missing is an error.
-fn docker(release: Option<&str>, name: &str) -> Result<(), String> {
-    needs_docker()?;
-    let args = format!("test --workspace --locked --test docker -- --test-threads=2 {name}");
-    let mut step = cargo("docker", &args);
-    if let Some(release) = release {
-        let programs = docker_release(release)?.display().to_string();
-        step.env.push(("WEFT_TEST_DOCKER", programs));
-    }
-    run(step)
-}
-
-/// Has a program below this folder take the libraries there: this machine's may be older than it needs.
-fn take_own_libraries(root: &Path, program: &str) -> Result<(), String> {
-    install_packages(&[("patchelf", "patchelf")])?;
-    let loader =
-        ["usr/lib64", "lib64"].map(|folder| root.join(folder).join("ld-linux-x86-64.so.2"));
-    let Some(loader) = loader.iter().find(|loader| loader.exists()) else {
-        return Err(format!("there is no loader below {}", root.display()));
-    };
-    let libraries = ["usr/lib", "lib"].map(|folder| {
-        let folder = root.join(folder).join("x86_64-linux-gnu");
-        folder.display().to_string()
-    });
-    let mut patch = Command::new("patchelf");
-    patch.arg("--set-interpreter").arg(loader);
-    patch.args(["--force-rpath", "--set-rpath", &libraries.join(":")]);
-    debian::finish(patch.arg(root.join(program))).map(drop)
-}
-
-/// Docker's programs of a release, by its first number, from the Debian release that has it.
-fn docker_release(release: &str) -> Result<PathBuf, String> {
-    let suites = DOCKER_RELEASES;
-    let Some((_, suite)) = suites.iter().find(|(number, _)| *number == release) else {
-        let known: Vec<_> = suites.iter().map(|(number, _)| *number).collect();
-        return Err(format!("--docker is one of {}", known.join(", ")));
-    };
-    let root = debian::cache("docker")?.join(release);
-    let mut packages = vec!["docker.io", "containerd", "runc", "libc6", "libseccomp2"];
-    if *suite != "bookworm" {
-        packages.push("docker-cli");
-    }
-    if !root.join("complete").exists() {
-        debian::unpack(suite, &packages, &root)?;
-        take_own_libraries(&root, "usr/sbin/runc")?;
-    }
-    let said = debian::finish(Command::new(root.join("usr/sbin/dockerd")).arg("--version"))?;
-    let is = format!("Docker version {release}.");
-    match said.contains(&is) {
-        true => Ok(root),
-        false => Err(format!(
-            "Debian's {suite} has another release now: {}",
-            said.trim()
-        )),
-    }
-}
-
-/// Releases of Docker, and the releases of Debian that have them.
-const DOCKER_RELEASES: &[(&str, &str)] = &[("20", "bookworm"), ("26", "trixie"), ("28", "sid")];
-
-/// A measurement on one of their hosts, with an optimised program.
-fn docker_bench() -> Result<(), String> {
-    needs_docker()?;
-    let args =
-        "test --workspace --release --locked --test docker -- --ignored --nocapture overhead";
-    run(cargo("docker run", args))
-}
-
 /// What tests with real routers in namespaces need.
 fn needs_namespaces() -> Result<(), String> {
     if !is_root() {
@@ -296,39 +235,6 @@ fn needs_namespaces() -> Result<(), String> {
         ("strace", "strace"),
     ])
 }
-
-fn needs_docker() -> Result<(), String> {
-    if !is_root() {
-        return Err(
-            "the hosts of this test are namespaces with Docker in them: run it as root".into(),
-        );
-    }
-    install_packages(DOCKER_NEEDS)?;
-    match DOCKER_NEEDS.iter().find(|(program, _)| !has(program)) {
-        None => Ok(()),
-        Some((program, package)) => Err(format!(
-            "there is no {program} (Debian's {package}): install it"
-        )),
-    }
-}
-
-/// What the hosts and images of `tests/docker.rs` are made with.
-const DOCKER_NEEDS: &[(&str, &str)] = &[
-    ("dockerd", "docker.io"),
-    ("docker", "docker.io"),
-    ("docker-compose", "docker-compose"),
-    ("containerd", "containerd"),
-    ("runc", "runc"),
-    ("tini", "tini"),
-    ("busybox", "busybox-static"),
-    ("nft", "nftables"),
-    ("iptables", "iptables"),
-    ("ip", "iproute2"),
-    ("nsenter", "util-linux"),
-    ("setpriv", "util-linux"),
-    ("strip", "binutils"),
-    ("tar", "tar"),
-];
 
 fn lint() -> Result<(), String> {
     run(cargo("format", "fmt --all --check"))?;

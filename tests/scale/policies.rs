@@ -1,0 +1,117 @@
+//! What a thousand policies about a thousand containers cost: the time until a change is in force on another host, and
+//! the throughput of a stream between two containers that policies select.
+
+use std::fs;
+use std::time::Instant;
+
+use serde_json::{Value, json};
+
+use super::support::{Lab, SOON, ensure, eventually};
+
+/// Containers, half of them on each host, and policies. The first two containers are the stream's ends.
+const COUNT: usize = 1000;
+const ROUNDS: usize = 5;
+/// Seconds until a change is in force.
+const MAX_DELAY: f64 = 2.0;
+/// The share of its throughput without policies that a stream must keep.
+const MIN_SHARE: f64 = 0.95;
+
+/// Measures and prints it; how many checks that took, and what was out of bounds.
+pub(super) fn measure() -> (usize, Vec<String>) {
+    let lab = Lab::bare("scalepolicies", 2, 1);
+    let server = attach_all(&lab);
+    lab.pings("c1", &server, SOON);
+    let (mut delays, mut shares) = (Vec::new(), Vec::new());
+    for _ in 0..ROUNDS {
+        let without = throughput(&lab, &server);
+        // Each container lets the one before it in, but the server nobody.
+        let closed = (1..=COUNT).map(|n| policy(n, if n == 2 { 0 } else { n - 1 }));
+        apply(&lab, closed.collect());
+        eventually("the server is closed", SOON, || {
+            ensure(lab.ping("c1", &server).is_err(), "it answers")
+        });
+        let began = Instant::now();
+        apply(&lab, vec![policy(2, 1)]);
+        lab.ok("c1", &["ping", "-c1", "-i0.02", "-w20", &server]);
+        delays.push(began.elapsed().as_secs_f64());
+        shares.push(throughput(&lab, &server) / without);
+        lab.ok(
+            "host1",
+            &[
+                "sh",
+                "-c",
+                &format!("weft policy remove $(seq -f p%g {COUNT})"),
+            ],
+        );
+    }
+    println!(
+        "{COUNT} policies and containers: in force after {delays:.2?} s, throughput {shares:.2?} of that without"
+    );
+    let (delay, share) = (median(delays), median(shares));
+    let bounds = [
+        (delay <= MAX_DELAY, format!("a change takes {delay:.2} s")),
+        (
+            share >= MIN_SHARE,
+            format!("{share:.2} of the throughput is left"),
+        ),
+    ];
+    let broken = bounds.iter().filter(|(holds, _)| !holds);
+    let broken = broken.map(|(_, what)| format!("{COUNT} policies: {what}"));
+    (bounds.len(), broken.collect())
+}
+
+/// Gives container number N the label `app=aN`; returns the address of the second.
+fn attach_all(lab: &Lab) -> String {
+    let mut address = String::new();
+    for n in [1, 2] {
+        let script =
+            format!("weft launch host1 >/dev/null; weft attach --label app=a{n} netns:c{n}");
+        address = lab.ok(&format!("host{n}"), &["sh", "-ec", &script]);
+    }
+    // In portions, since no command may take long.
+    for first in (3..=COUNT).step_by(50) {
+        let last = (first + 49).min(COUNT);
+        let script = format!(
+            "for n in $(seq {first} {last}); do ip netns add n$n; weft attach --label app=a$n netns:n$n; done"
+        );
+        lab.ok(["host1", "host2"][first / 50 % 2], &["sh", "-ec", &script]);
+    }
+    address.trim().to_owned()
+}
+
+/// The policy that lets only container `from` into container `to`.
+fn policy(to: usize, from: usize) -> Value {
+    let select = |n: usize| json!({ "matchLabels": { "app": format!("a{n}") } });
+    let ingress = json!([{ "from": [{ "podSelector": select(from) }] }]);
+    json!({
+        "metadata": { "name": format!("p{to}") },
+        "spec": { "podSelector": select(to), "ingress": ingress },
+    })
+}
+
+fn apply(lab: &Lab, policies: Vec<Value>) {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("policies.json");
+    fs::write(&file, json!({ "items": policies }).to_string()).unwrap();
+    lab.ok(
+        "host1",
+        &["weft", "policy", "apply", file.to_str().unwrap()],
+    );
+}
+
+/// Bits a second from the first container to the second.
+fn throughput(lab: &Lab, server: &str) -> f64 {
+    // Rules of a thousand policies come and go in the background for a while.
+    std::thread::sleep(super::SETTLE);
+    lab.ok("c2", &["iperf3", "--server", "--one-off", "--daemon"]);
+    let client = format!("sleep 0.3; iperf3 --json --time 4 --client {server}");
+    let report: Value = serde_json::from_str(&lab.ok("c1", &["sh", "-c", &client])).unwrap();
+    report["end"]["sum_received"]["bits_per_second"]
+        .as_f64()
+        .unwrap()
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}

@@ -1,0 +1,93 @@
+//! `cargo xtask bench --threads`: what one host sends to four others and receives from them, by `--threads`.
+//!
+//! All hosts and streams share this machine, so the curve rises only as long as there are idle processors.
+
+use std::process::Command;
+use std::thread;
+
+use crate::debian::finish;
+use crate::{built, cargo, install_packages, iperf, needs_namespaces, run};
+
+const THREADS: [&str; 4] = ["1", "2", "4", "8"];
+/// The other hosts' containers.
+const OTHERS: [&str; 4] = ["c2", "c3", "c4", "c5"];
+const ROUNDS: usize = 3;
+
+/// Prints the medians of interleaved rounds as a table.
+pub(crate) fn measure() -> Result<(), String> {
+    needs_namespaces()?;
+    install_packages(&[("iperf3", "iperf3")])?;
+    run(cargo("build", "build --release --locked"))?;
+    let mut rows = THREADS.map(|threads| (threads, Vec::new(), Vec::new()));
+    for _ in 0..ROUNDS {
+        for (threads, sent, received) in &mut rows {
+            let lab = Lab::up(threads)?;
+            sent.push(lab.throughput(&[])?);
+            received.push(lab.throughput(&["--reverse"])?);
+        }
+    }
+    println!("| `--threads` | sent, Gbit/s | received, Gbit/s |\n| --- | --- | --- |");
+    for (threads, sent, received) in rows {
+        println!(
+            "| {threads} | {:.1} | {:.1} |",
+            median(sent),
+            median(received)
+        );
+    }
+    Ok(())
+}
+
+/// Five hosts with a container each. They go with this value.
+struct Lab {
+    program: String,
+}
+
+impl Lab {
+    fn up(threads: &str) -> Result<Self, String> {
+        let lab = Self {
+            program: built("release/weft")?,
+        };
+        lab.run("up", &["--hosts=5", "--", "--threads", threads])?;
+        Ok(lab)
+    }
+
+    fn run(&self, verb: &str, words: &[&str]) -> Result<String, String> {
+        let name = format!("--name=threads-{}", std::process::id());
+        finish(
+            Command::new(&self.program)
+                .args(["lab", verb, &name])
+                .args(words),
+        )
+    }
+
+    /// Gbit/s of one stream between the first container and each of the others, together.
+    fn throughput(&self, options: &[&str]) -> Result<f64, String> {
+        let stream = |other| {
+            self.run(
+                "exec",
+                &[other, "--", "sh", "-c", "iperf3 -s -1 -D; sleep 0.5"],
+            )?;
+            let client = ["c1", "--", "iperf3", "-f", "m", "-O1", "-t3", "-c", other];
+            iperf::received(&self.run("exec", &[&client, options].concat())?)
+        };
+        thread::scope(|scope| {
+            let streams = OTHERS.map(|other| scope.spawn(move || stream(other)));
+            let rates = streams.map(|one| one.join().map_err(|_| "a thread ended".to_owned())?);
+            rates
+                .into_iter()
+                .sum::<Result<f64, String>>()
+                .map(|sum| sum / 1000.0)
+        })
+    }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        let _ = self.run("down", &[]);
+    }
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or_default()
+}
