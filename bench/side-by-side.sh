@@ -17,6 +17,7 @@
 # As root, and alone on the machine: both hosts and the load share its processors. While it runs, cubic is among
 # what the kernel allows for TCP, unless -k; then that is as it was. Peers that are not installed are left out, and said so.
 # $WEFT is the program (target/release/weft); build it first: cargo build --release --locked
+# $WEFT_RELEASED is that of the last release. wireguard-go has offloads from version 0.0.20230223 on, as in Debian 13.
 set -eu
 here=$(dirname "$(readlink -f "$0")")
 rounds=3 folder="$here/results/$(date +%Y-%m-%d-%H%M)" keep='' quick='' parts=() harness=''
@@ -45,6 +46,8 @@ if [[ -z $keep && " $before " != *" cubic "* ]]; then
   trap 'echo "$before" >"$allowed"' EXIT
   echo "$before cubic" >"$allowed"
 fi
+congestion=$(unshare --net sh -c 'cd /proc/sys/net/ipv4; (echo cubic >tcp_congestion_control) 2>/dev/null; cat tcp_congestion_control')
+echo "TCP with $congestion on $(nproc) processors,$(grep -m1 '^model name' /proc/cpuinfo | cut -d: -f2)" | tee "$folder/machine"
 
 # The peers of this list that are installed.
 installed() {
@@ -57,6 +60,10 @@ installed() {
       fastd*) command -v fastd >/dev/null ;;
       tinc) command -v tincd >/dev/null ;;
       nebula) command -v nebula >/dev/null ;;
+      wggo) command -v wireguard-go >/dev/null && command -v wg >/dev/null ;;
+      wgvxlan) command -v wg >/dev/null && unshare --net ip link add wg0 type wireguard 2>/dev/null ;;
+      released*) [ -x "${WEFT_RELEASED:-}" ] ;;
+      p_chop) [ -x "$PEERS/bin/tapfwd" ] ;;
     esac && echo "$peer" || echo "side-by-side.sh: $peer is not installed, left out" >&2
   done
 }
@@ -72,8 +79,8 @@ measure() {
 for part in "${parts[@]}"; do
   rm -f "$folder/$part"*.jsonl
   case $part in
-    on) measure on on "$rounds" plain vxlan weft $(installed vpncloud fastdsalsa tinc nebula boringtun easytier) ;;
-    off) measure off off "$rounds" vxlan weft weft_nogro weft_loss1 $(installed vpncloud fastdsalsa tinc) ;;
+    on) measure on on "$rounds" vxlan weft weftwatch $(installed released p_chop wggo wgvxlan vpncloud fastdsalsa tinc nebula boringtun easytier) ;;
+    off) measure off off "$rounds" vxlan weft weft_nogro weft_loss1 $(installed released_loss1 vpncloud fastdsalsa tinc) ;;
     loss)
       # With loss, a lost ping ends the latency test; it is short, so that it does not cost much.
       for loss in loss10 loss50; do

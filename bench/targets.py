@@ -10,9 +10,11 @@ import sys
 
 folder = pathlib.Path(sys.argv[1])
 # Peers that seal what they carry, those that carry Ethernet, and those that forward in user space.
-ENCRYPTED = ["vpncloud", "fastdsalsa", "tinc", "nebula", "boringtun", "easytier"]
+ENCRYPTED = ["vpncloud", "fastdsalsa", "tinc", "nebula", "boringtun", "easytier", "wggo"]
 LAYER_2 = ["vpncloud", "fastdsalsa", "tinc"]
 PACKAGED = ["vpncloud", "fastdsalsa", "tinc", "nebula", "easytier"]
+# With these instructions sealing costs half as much, and other things bound the throughput.
+VAES = " vaes " in pathlib.Path("/proc/cpuinfo").read_text()
 
 
 def load(part):
@@ -97,6 +99,7 @@ def judge(case, found, target, least=True, aim=None):
 
 parts = {part: load(part) for part in ("on", "off", "loss10", "loss50", "trusted")}
 on, off, trusted = parts["on"], parts["off"], parts["trusted"]
+print((folder / "machine").read_text(), end="")
 table("Underlay with offloads (`-p on`)", on)
 table("At most 1500 bytes on the wire (`-p off`)", off)
 table("1 % loss", parts["loss10"])
@@ -106,15 +109,22 @@ table("Trusted subnet, same MTU", trusted)
 print("\n### Targets\n\n| case | reached | wanted | met |\n| --- | --- | --- | --- |")
 judge("encrypted TCP, 1 stream, of VXLAN", ratios(on, "weft", "tcp1.gbps", "vxlan"), 0.45, aim=0.65)
 judge("the same, of the best packaged encrypted peer", ratios(on, "weft", "tcp1.gbps", PACKAGED), 6)
+judge("the same, of the last release", ratios(on, "weft", "tcp1.gbps", "released"), 1.25 if VAES else 1.6)
+judge("the same, of a tunnel without encryption", ratios(on, "weft", "tcp1.gbps", "p_chop"), 0.8 if VAES else 0.6)
+judge("the same, of wireguard-go", ratios(on, "weft", "tcp1.gbps", "wggo"), 5.5 if VAES else 4.5)
+judge("the same, of VXLAN over WireGuard", ratios(on, "weft", "tcp1.gbps", "wgvxlan"), 1)
+judge("with `weft watch`, of without", ratios(on, "weftwatch", "tcp1.gbps", "weft"), 0.97)
 judge("4 streams, of 1 stream", ratios(on, "weft", "tcp4.gbps", "weft", "tcp1.gbps"), 1)
 judge("`-p off`, of VXLAN", ratios(off, "weft", "tcp1.gbps", "vxlan"), 0.65, aim=0.85)
 judge("`-p off`, of the best encrypted layer-2 peer", ratios(off, "weft", "tcp1.gbps", LAYER_2), 5)
 judge("without GRO, of `-p off`", ratios(off, "weft_nogro", "tcp1.gbps", "weft"), 0.5)
 judge("with 0.1 % loss, of `-p off`", ratios(off, "weft_loss1", "tcp1.gbps", "weft"), 0.5)
-judge("trusted TCP, of VXLAN at the same MTU", ratios(trusted, "weftfast", "tcp1.gbps", "vxlan1376"), 0.95)
+judge("the same, of the last release", ratios(off, "weft_loss1", "tcp1.gbps", "released_loss1"), 1.3)
+judge("trusted TCP, of VXLAN at the same MTU", ratios(trusted, "weftfast", "tcp1.gbps", "vxlan1376"), 0.97)
 judge("the same, CPU per GB", ratios(trusted, "weftfast", "tcp1.total_s_per_gb", "vxlan1376"), 1.10, least=False)
 judge("CPU seconds per GB, all processes", values(on, "weft", "tcp1.total_s_per_gb"), 2.0, least=False, aim=1.5)
-judge("64-byte UDP received, of the best user-space peer", ratios(on, "weft", "udp.pps", ENCRYPTED), 1.3)
+judge("64-byte UDP received, of the best user-space peer", ratios(on, "weft", "udp.pps", ENCRYPTED), 1.5)
+judge("ping-pong p50, of the last release", ratios(on, "weft", "pp.p50", "released"), 0.85, least=False)
 judge("ping-pong p50, of the best layer-2 peer", ratios(on, "weft", "pp.p50", LAYER_2), 1, least=False)
 judge("the same, of boringtun", ratios(on, "weft", "pp.p50", "boringtun"), 1, least=False)
 judge("ping-pong p99, of the best layer-2 peer", ratios(on, "weft", "pp.p99", LAYER_2), 1, least=False)

@@ -2,6 +2,9 @@
 #
 #   weft       encrypted, defaults and --password only
 #   weftfast   the same with --trusted-subnets for the underlay: the kernel's VXLAN carries unicast frames
+#   weftwatch  as weft, while `weft watch` runs on both hosts
+#   released   as weft, with the program that $WEFT_RELEASED names
+#   wgvxlan    the kernel's VXLAN over the kernel's WireGuard
 #   vxlan1376  the kernel's VXLAN as set up by hand, at weft's default MTU, to compare weftfast with
 #
 # and, of these and others, variants whose underlay is worse (with -p off, so that each packet is one on the wire):
@@ -43,6 +46,23 @@ weft_waits() {
 
 up_weft() { weft_; }
 up_weftfast() { weft_ --trusted-subnets 192.168.99.0/24; }
+up_released() { WEFT=$WEFT_RELEASED weft_; }
+up_weftwatch() { local s; weft_ || return 1; for s in A B; do spawn $s $WEFT --socket $W/weft$s/weft.sock watch; done; }
+
+up_wgvxlan() {
+  local s o
+  for s in A B; do (umask 077; wg genkey >$W/key$s); done
+  for s in A B; do
+    o=$(other $s)
+    ip -n ${H[$s]} link add wg0 mtu 1440 type wireguard || return 1
+    hx $s wg set wg0 listen-port 51820 private-key $W/key$s \
+      peer "$(wg pubkey <$W/key$o)" allowed-ips 192.168.98.0/24 endpoint $(uip $o):51820
+    ip -n ${H[$s]} addr add 192.168.98.${IDX[$s]}/24 dev wg0
+    ip -n ${H[$s]} link set wg0 up
+    ip -n ${H[$s]} link add vx0 type vxlan id 42 remote 192.168.98.${IDX[$o]} dstport 4789
+    l2 $s vx0 $WEFT_MTU
+  done
+}
 
 up_vxlan1376() { local s; for s in A B; do
   ip -n ${H[$s]} link add vx0 type vxlan id 42 local $(uip $s) dstport 4789 nolearning
@@ -59,7 +79,7 @@ weft_worse() {
   done
 }
 
-for peer in weft weftfast vxlan vxlan1376 vpncloud fastdsalsa fastdnull tinc p_seg_aes256 p_segdrain_aes256; do
+for peer in weft released weftfast vxlan vxlan1376 vpncloud fastdsalsa fastdnull tinc p_seg_aes256 p_segdrain_aes256; do
   eval "up_${peer}_nogro() { weft_worse 0 && up_$peer; }"
   for loss in 1 10 50; do eval "up_${peer}_loss$loss() { weft_worse $loss && up_$peer; }"; done
 done
