@@ -40,8 +40,12 @@ impl Polling {
         &mut self,
         mut look: impl FnMut(bool) -> io::Result<Option<T>>,
     ) -> io::Result<Option<T>> {
+        if !self.possible {
+            // Without a look at the clock, which is a system call on some virtual machines.
+            return look(true);
+        }
         let begin = Instant::now();
-        let polls = self.possible && self.expected_soon && begin >= self.from;
+        let polls = self.expected_soon && begin >= self.from;
         let mut now = begin;
         while polls && now < begin + LONGEST {
             if let Some(found) = look(false)? {
