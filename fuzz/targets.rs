@@ -5,6 +5,9 @@
 //! fails by panicking: on its own assertions, or because what it calls does. Under libFuzzer it fails by taking too
 //! many steps, too.
 
+#[path = "manifests.rs"]
+mod manifests;
+
 use std::net::SocketAddr;
 use std::time::Instant;
 
@@ -70,6 +73,11 @@ pub const ALL: &[Target] = &[
         name: "query",
         run: query,
         corpus: query_corpus,
+    },
+    Target {
+        name: "manifest",
+        run: manifests::run,
+        corpus: manifests::corpus,
     },
 ];
 
