@@ -41,6 +41,7 @@ cargo xtask sim [--seeds N] [--from S] [--seed S] [--break RULE]
                     switched off it must fail
 cargo xtask chaos [--minutes M] [--seed S]
                     real routers in namespaces, broken at random (root)
+cargo xtask page    the status page in headless Chromium; leaves screenshots in target/tmp
 cargo xtask docker-bench
                     how much longer `docker run` takes with weft (root, some minutes)
 cargo xtask scale [--peers N,…]
@@ -82,6 +83,7 @@ fn main() -> ExitCode {
         ["scale"] => scale(SIZES),
         ["scale", "--peers", sizes] => scale(sizes),
         ["docker-bench"] => docker::bench(),
+        ["page"] => page(),
         ["lint"] => lint(),
         ["dist"] => package::program().map(drop),
         ["deb"] => package::deb().map(drop),
@@ -122,6 +124,12 @@ fn test() -> Result<(), String> {
         step.env.push(("WEFT_TEST_PROMETHEUS", programs));
     }
     run(step)
+}
+
+/// The tests of `tests/page.rs`.
+fn page() -> Result<(), String> {
+    install_packages(&[("chromium", "chromium")])?;
+    run(cargo("page", "test --workspace --locked --test page"))
 }
 
 /// The simulated cluster, see `tests/cluster.rs`. What it prints last is the last that is printed. Built with the
@@ -245,7 +253,7 @@ fn lint() -> Result<(), String> {
     // Not among all targets, because they are not part of a plain `cargo test`.
     run(cargo(
         "clippy of the long tests",
-        "clippy --workspace --test docker --test chaos --test scale --test kubernetes --locked -- -D warnings",
+        "clippy --workspace --test docker --test chaos --test scale --test kubernetes --test page --locked -- -D warnings",
     ))?;
     // A workspace of its own.
     run(cargo(
