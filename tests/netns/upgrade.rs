@@ -23,7 +23,12 @@ fn hosts_are_upgraded_and_taken_back_one_by_one_under_traffic() {
         for n in 1..=HOSTS {
             let host = format!("host{n}");
             lab.ok(&host, &[program, "stop"]);
-            lab.ok(&host, &[program, "launch", "host1", "host2"]);
+            // The last host's TAP changes between one queue and several.
+            let threads = format!("WEFT_THREADS={}", if n == HOSTS { 2 } else { 1 });
+            lab.ok(
+                &host,
+                &["env", &threads, program, "launch", "host1", "host2"],
+            );
             eventually("all its connections are established", SOON * 2, || {
                 let shown = lab.ok(&host, &[program, "status", "connections"]);
                 let there = shown.matches("established").count();
