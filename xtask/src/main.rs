@@ -18,8 +18,10 @@ mod threads;
 use std::env;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
+use std::num::NonZeroUsize;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
+use std::thread;
 use std::time::Instant;
 
 const USAGE: &str = "\
@@ -57,6 +59,9 @@ cargo xtask bench --threads
 cargo xtask fuzz [SECONDS]
                     give each fuzz target inputs that lead further and further, 60 s unless told otherwise
 ";
+
+/// How many tests run at a time.
+const TEST_THREADS: &str = "RUST_TEST_THREADS";
 
 /// One step: what it is called, and the command.
 struct Step {
@@ -118,7 +123,12 @@ fn test() -> Result<(), String> {
         ("sysctl", "procps"),
         ("strace", "strace"),
     ])?;
-    let mut step = cargo("tests", "test --workspace --locked");
+    let mut step = cargo("tests", "test --workspace --locked --no-fail-fast");
+    if env::var_os(TEST_THREADS).is_none() {
+        // Tests in namespaces wait half of the time.
+        let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        step.env.push((TEST_THREADS, (processors + 1).to_string()));
+    }
     if let Some(programs) = prometheus::programs() {
         let programs = programs.display().to_string();
         step.env.push(("WEFT_TEST_PROMETHEUS", programs));
