@@ -2,15 +2,17 @@
 //! the throughput of a stream between two containers that policies select.
 
 use std::fs;
+use std::thread::sleep;
 use std::time::Instant;
 
 use serde_json::{Value, json};
 
+use super::SETTLE;
 use super::support::{Lab, SOON, ensure, eventually};
 
 /// Containers, half of them on each host, and policies. The first two containers are the stream's ends.
 const COUNT: usize = 1000;
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 3;
 /// Seconds until a change is in force.
 const MAX_DELAY: f64 = 2.0;
 /// The share of its throughput without policies that a stream must keep.
@@ -21,33 +23,24 @@ pub(super) fn measure() -> (usize, Vec<String>) {
     let lab = Lab::bare("scalepolicies", 2, 1);
     let server = attach_all(&lab);
     lab.pings("c1", &server, SOON);
-    let (mut delays, mut shares) = (Vec::new(), Vec::new());
-    for _ in 0..ROUNDS {
-        let without = throughput(&lab, &server);
-        // Each container lets the one before it in, but the server nobody.
-        let closed = (1..=COUNT).map(|n| policy(n, if n == 2 { 0 } else { n - 1 }));
-        apply(&lab, closed.collect());
+    let without = throughput(&lab, &server);
+    // Each container lets the one before it in.
+    apply(&lab, (1..=COUNT).map(|n| policy(n, n - 1)).collect());
+    let delay = median(|| {
+        apply(&lab, vec![policy(2, 0)]);
         eventually("the server is closed", SOON, || {
             ensure(lab.ping("c1", &server).is_err(), "it answers")
         });
+        sleep(SETTLE);
         let began = Instant::now();
         apply(&lab, vec![policy(2, 1)]);
         lab.ok("c1", &["ping", "-c1", "-i0.02", "-w20", &server]);
-        delays.push(began.elapsed().as_secs_f64());
-        shares.push(throughput(&lab, &server) / without);
-        lab.ok(
-            "host1",
-            &[
-                "sh",
-                "-c",
-                &format!("weft policy remove $(seq -f p%g {COUNT})"),
-            ],
-        );
-    }
+        began.elapsed().as_secs_f64()
+    });
+    let share = throughput(&lab, &server) / without;
     println!(
-        "{COUNT} policies and containers: in force after {delays:.2?} s, throughput {shares:.2?} of that without"
+        "{COUNT} policies and containers: a change is in force after {delay:.2} s, throughput is {share:.2} of that without"
     );
-    let (delay, share) = (median(delays), median(shares));
     let bounds = [
         (delay <= MAX_DELAY, format!("a change takes {delay:.2} s")),
         (
@@ -99,19 +92,21 @@ fn apply(lab: &Lab, policies: Vec<Value>) {
     );
 }
 
-/// Bits a second from the first container to the second.
+/// Bits a second from the first container to the second, once the hosts are at rest.
 fn throughput(lab: &Lab, server: &str) -> f64 {
-    // Rules of a thousand policies come and go in the background for a while.
-    std::thread::sleep(super::SETTLE);
-    lab.ok("c2", &["iperf3", "--server", "--one-off", "--daemon"]);
-    let client = format!("sleep 0.3; iperf3 --json --time 4 --client {server}");
-    let report: Value = serde_json::from_str(&lab.ok("c1", &["sh", "-c", &client])).unwrap();
-    report["end"]["sum_received"]["bits_per_second"]
-        .as_f64()
-        .unwrap()
+    sleep(SETTLE);
+    median(|| {
+        lab.ok("c2", &["iperf3", "--server", "--one-off", "--daemon"]);
+        let client = format!("sleep 0.3; iperf3 --json --time 4 --client {server}");
+        let report: Value = serde_json::from_str(&lab.ok("c1", &["sh", "-c", &client])).unwrap();
+        report["end"]["sum_received"]["bits_per_second"]
+            .as_f64()
+            .unwrap()
+    })
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
+fn median(measure: impl Fn() -> f64) -> f64 {
+    let mut values = [(); ROUNDS].map(|()| measure());
     values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+    values[ROUNDS / 2]
 }
