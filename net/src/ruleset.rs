@@ -4,6 +4,8 @@
 //! Rules are made and written in the background; the caller may wait for that. If they change several times meanwhile,
 //! only the last version is written next.
 
+mod contents;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +16,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
+use self::contents::contents;
 use crate::forward::changes::{Changes, rest_after};
 use crate::nfnetlink;
 use crate::nft::{self, NftError};
@@ -191,40 +194,6 @@ impl OptionalTable {
 /// What `nft` prints when it is asked by these words; none if there is nothing, or no such tool.
 pub async fn print(words: &'static [&'static str]) -> Option<String> {
     nft::ask(words).await.ok()
-}
-
-/// All that a table consists of, but for what packets write into its sets; none if there is no such table, or `nft` does not
-/// print it.
-async fn contents((table, look): Table) -> Option<String> {
-    let (family, name) = table.split_once(' ')?;
-    let print = async |words: &[&str]| nft::ask(words).await.ok();
-    let Some(mut contents) = print(&["-s", "-t", "list", "table", family, name]).await else {
-        // Before nftables 0.9.1 there is no `-t`: a part has to do.
-        return print(&[&["-s"], look].concat()).await;
-    };
-    for (kind, set) in lasting_sets(&contents) {
-        contents += &print(&["-s", "list", &kind, family, name, &set]).await?;
-    }
-    Some(contents)
-}
-
-/// The sets and maps of a table whose elements are rules of ours, each with its kind, from how `nft` prints the table.
-///
-/// ```text
-///     set replies {
-///         flags dynamic,timeout
-///     }
-/// ```
-fn lasting_sets(printed: &str) -> Vec<(String, String)> {
-    let mut found = Vec::new();
-    for line in printed.lines() {
-        match line.split_whitespace().collect::<Vec<_>>()[..] {
-            [kind @ ("set" | "map"), name, "{"] => found.push((kind.to_owned(), name.to_owned())),
-            ["flags", flags, ..] if flags.contains("dynamic") => drop(found.pop()),
-            _ => {}
-        }
-    }
-    found
 }
 
 /// Takes a table away now, and waits for that.
@@ -515,17 +484,6 @@ mod tests {
             sleep(SETTLE_DELAY * 3).await;
             assert!(written.is_some() && written == nfnetlink::generation());
         });
-    }
-
-    #[test]
-    fn what_packets_write_is_not_compared() {
-        let printed = "table bridge t {\n\tmap ingress {\n\t\ttype ifname : verdict\n\t}\n\tset replies {\n\t\tsize 9\n\t\tflags dynamic,timeout\n\t}\n\
-            \tset users {\n\t\ttype ipv4_addr\n\t}\n\tchain c {\n\t}\n}\n";
-        let [map, set] = &lasting_sets(printed)[..] else {
-            panic!("a map and a set last");
-        };
-        assert_eq!((&*map.0, &*map.1), ("map", "ingress"));
-        assert_eq!((&*set.0, &*set.1), ("set", "users"));
     }
 
     #[test]
