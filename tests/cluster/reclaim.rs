@@ -196,7 +196,7 @@ fn one_dies(world: &mut World) {
     let owned = world.share(0, dead);
     world.fault("died");
     world.kill(dead, true);
-    let began = world.now;
+    let mut began = world.now;
     let bound = TIMES.takeover * 1000 / world.rates.start + MARGIN;
     let living = |world: &World| -> Vec<usize> {
         let all = 0..world.peers.len();
@@ -209,6 +209,11 @@ fn one_dies(world: &mut World) {
             world.replay()
         );
         watch(world, 1);
+        if world.peers[dead].up.is_some() {
+            // An earlier loss of power has ended only now, and started it.
+            world.kill(dead, true);
+            began = world.now;
+        }
     }
     world.model.reclaimed += u64::try_from(owned).unwrap_or(u64::MAX);
     world.start(dead);
