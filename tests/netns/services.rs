@@ -1,6 +1,6 @@
 //! Services: one name and one address for several containers, on every host.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::helper::{report, told_to_end};
-use super::support::{Lab, SOON, ensure, eventually, possible};
+use super::support::{Helper, Lab, SOON, ensure, eventually, possible};
 
 /// Where the containers listen, TCP and UDP.
 const TARGET: u16 = 8080;
@@ -82,10 +82,11 @@ pub(crate) fn call(to: &str, count: usize) {
     }
 }
 
-/// Keeps one connection busy until it is told to end, and tells by whom it was served, or what broke it.
+/// Tells by whom it is served, and keeps the connection busy until it is told to end; tells what broke it.
 pub(crate) fn stay(to: &str) {
     let (mut stream, said) = connect(to.parse().unwrap()).unwrap();
     report("ready");
+    report(&said);
     let end = told_to_end();
     while !end.load(Ordering::Relaxed) {
         let echo = stream
@@ -96,7 +97,6 @@ pub(crate) fn stay(to: &str) {
         }
         thread::sleep(REST);
     }
-    report(&said);
 }
 
 /// Asks by UDP, always from one port, until it is told to end; tells each server that answers when it is another one.
@@ -140,6 +140,19 @@ fn come_to(lab: &Lab, what: &str, from: &str, to: &str, expected: &[String]) {
         )
     });
     println!("{what}: after {:?}", begin.elapsed());
+}
+
+/// A client in `c1` for each of two servers, by the server it names. The kernel picks one at random for each client.
+fn client_of_each(lab: &Lab, task: &[&str]) -> BTreeMap<String, Helper> {
+    let mut clients = BTreeMap::new();
+    for _ in 0..40 {
+        let client = lab.helper("c1", task);
+        clients.insert(client.line(), client);
+        if clients.len() == 2 {
+            return clients;
+        }
+    }
+    panic!("all are served by {:?}", clients.keys());
 }
 
 fn attach(lab: &Lab, host: &str, container: &str, labels: &[&str]) -> String {
@@ -221,24 +234,15 @@ fn what_is_open_goes_on_and_what_is_broken_is_mended() {
     come_to(&lab, "both serve", "c1", web, &[by(&one), by(&other)]);
 
     // One falls ill: it keeps what it has, and nobody else comes. Packets without a connection go to the other one.
-    let staying: Vec<_> = (0..8)
-        .map(|_| lab.helper("c1", &["service-stay", web]))
-        .collect();
-    let asking: Vec<_> = (0..8)
-        .map(|_| lab.helper("c1", &["service-ask", web]))
-        .collect();
-    let first: BTreeSet<String> = asking.iter().map(|asking| asking.line()).collect();
-    assert_eq!(first.len(), 2, "all are served by one");
+    let staying = client_of_each(&lab, &["service-stay", web]);
+    let asking = client_of_each(&lab, &["service-ask", web]);
     attach(&lab, "host2", "c3", &["app=web", "weft.health=unhealthy"]);
     come_to(&lab, "the ill one is left out", "c1", web, &[by(&other)]);
-    thread::sleep(REST * 10);
-    let stayed: BTreeSet<String> = staying
-        .into_iter()
-        .flat_map(|staying| staying.end())
-        .collect();
-    assert_eq!(stayed, [by(&one), by(&other)].into());
-    let moved: BTreeSet<String> = asking.into_iter().flat_map(|asking| asking.end()).collect();
-    assert_eq!(moved.len(), 1, "they moved to {moved:?}");
+    let [ill, well] = ["c3", "c4"].map(|c| lab.ok(c, &["readlink", "/proc/self/ns/net"]));
+    assert_eq!(asking[ill.trim()].line(), well.trim());
+    for client in staying.into_values().chain(asking.into_values()) {
+        assert_eq!(client.end(), [""; 0]);
+    }
 
     // A container whose namespace is gone ends without a word.
     let serving = |count: &str| {
