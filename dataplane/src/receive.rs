@@ -132,12 +132,14 @@ impl Loop<'_> {
             }
             Message::Fragment(header, fragment) => {
                 accepts(forwarding, peer)?;
-                if let Some(message) = incoming.push_fragment(header, fragment, now)? {
+                let pushed = incoming.push_fragment(header, fragment, now);
+                let done = pushed.and_then(|whole| {
+                    let Some(message) = whole else { return Ok(()) };
                     add(&self.shared.counters.frames_reassembled, 1);
-                    self.delivery.message(parse(message)?, peer, forwarding)?;
-                }
+                    self.delivery.message(parse(message)?, peer, forwarding)
+                });
                 note_loss(self.shared, incoming, forwarding, now);
-                Ok(())
+                done
             }
             Message::Loss => {
                 receiver.activity.note_loss();
