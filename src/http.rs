@@ -34,6 +34,7 @@ use weft_ipam::RequestId;
 use weft_router::Psk;
 
 use crate::event::{Failure, FailureKind, Input, Reply, Request};
+use crate::status_page::flows::RecentFlows;
 use crate::{log, status_page};
 
 /// After this long without an answer the router counts as stuck.
@@ -99,11 +100,13 @@ pub(crate) async fn serve(listener: UnixListener, inputs: mpsc::Sender<Input>) {
 }
 
 /// What the status address has: nothing of it changes anything.
-pub(crate) fn pages(inputs: mpsc::Sender<Input>) -> Router {
+pub(crate) fn pages(inputs: mpsc::Sender<Input>, flows: RecentFlows) -> Router {
     let requests = Arc::default();
+    let flows = move || std::future::ready(flows.get().map(Json).map_err(Failure::unavailable));
     readable()
         .route("/", get(status_page::page_for_people))
         .route("/status/brief", get(brief))
+        .route(status_page::FLOWS, get(flows))
         .with_state(Node { inputs, requests })
 }
 
@@ -264,6 +267,7 @@ async fn survey(State(node): State<Node>) -> Answer<Json<Survey>> {
     Ok(Json(asked.gather().await))
 }
 
+/// Does not ask the node, so that it works on a router that is stuck.
 async fn set_log_level(Body(body): Body<api::SetLogLevel>) -> Answer<StatusCode> {
     log::set_level(body.level).map_err(Failure::unavailable)?;
     Ok(StatusCode::NO_CONTENT)

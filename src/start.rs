@@ -40,6 +40,7 @@ use crate::resolver::Resolver;
 use crate::run::unix_seconds;
 use crate::runtime_files::RuntimeFiles;
 use crate::state::{Launched, Links, PoolState, State, StateError, Store, Writer};
+use crate::status_page::flows::RecentFlows;
 use crate::vxlan::HostVxlan;
 use crate::{http, log, plugin, proxy, run, status_page, streams};
 use weft_dataplane::{DataPlane, Forwarding};
@@ -167,12 +168,16 @@ async fn start(
     let streams = streams::Streams::new(inputs_in.clone(), config.mesh.host, config.mesh.port);
     tokio::spawn(streams::accept_all(listener, inputs_in.clone()));
 
-    let files = open_files(&config, &inputs_in).await?;
+    let pages = http::pages(inputs_in.clone(), RecentFlows::new(socket));
+    if let Some(addr) = config.host.status_addr {
+        open_page(addr, "--status-addr", pages.clone()).await?;
+    }
+    let files = RuntimeFiles::open(&config.host.socket, &config.state_dir, &inputs_in)?;
     if let Some(addr) = args.weave.http_addr.as_ref().and_then(|at| at.0) {
         open_page(addr.0, "--http-addr", http::weave::pages(inputs_in.clone())).await?;
     }
     if let Some(addr) = args.weave.metrics_addr.as_ref().and_then(|at| at.0) {
-        open_page(addr.0, "--metrics-addr", http::pages(inputs_in.clone())).await?;
+        open_page(addr.0, "--metrics-addr", pages).await?;
     }
     let launched = Launched::new(&config.settings, config.mesh.password);
     if let Err(error) = launched.save(&config.state_dir) {
@@ -378,14 +383,6 @@ fn settings(config: &Config, generation: u64, networks: &Networks) -> Settings {
 async fn announce(docker: DockerSockets) {
     docker.open().await;
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
-}
-
-/// Opens what others reach the router by: status address, control socket, pid file.
-async fn open_files(config: &Config, inputs: &mpsc::Sender<Input>) -> anyhow::Result<RuntimeFiles> {
-    if let Some(addr) = config.host.status_addr {
-        open_page(addr, "--status-addr", http::pages(inputs.clone())).await?;
-    }
-    RuntimeFiles::open(&config.host.socket, &config.state_dir, inputs)
 }
 
 /// Has everybody on the host read something at an address, which the flag gave.

@@ -4,6 +4,8 @@
 //! address that holds most of them. An answer is good for all who ask within a second. So nobody keeps others out or
 //! costs the node more than two answers a second.
 
+pub(crate) mod flows;
+
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
-use axum::extract::{Request, State};
+use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
@@ -37,6 +39,8 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// The most peers that the page draws with their connections: `MANY` there.
 const MOST_LINKED: usize = 100;
+/// The path of the flows, which only clients on this host are given.
+pub(crate) const FLOWS: &str = "/status/flows";
 /// The status for people with a browser, which fetches the report by itself.
 const PAGE: &str = include_str!("status_page/page.html");
 /// The page has all it needs, and may ask nobody but this router.
@@ -87,6 +91,7 @@ struct Connection {
 pub(crate) async fn serve(listener: TcpListener, pages: Router, addr: SocketAddr) {
     let pages = pages
         .layer(middleware::from_fn_with_state(Recent::default(), recent))
+        .layer(middleware::from_fn(flows_stay_here))
         .layer(middleware::from_fn(move |request, next| {
             same_host(addr, request, next)
         }));
@@ -108,7 +113,8 @@ pub(crate) async fn serve(listener: TcpListener, pages: Router, addr: SocketAddr
         let pages = TowerToHyperService::new(pages.clone());
         let service = service_fn({
             let asks = asks.clone();
-            move |request| {
+            move |mut request: Request<_>| {
+                request.extensions_mut().insert(ConnectInfo(from));
                 asks.store(true, Ordering::Relaxed);
                 let (answer, asks) = (pages.call(request), asks.clone());
                 async move {
@@ -171,6 +177,20 @@ async fn recent(State(recent): State<Recent>, request: Request, next: Next) -> R
         answers.push((page, answer));
     }
     Response::from_parts(parts, Body::from(body))
+}
+
+/// Keeps who talks to whom from other machines, for which the address may be open because they fetch the metrics.
+async fn flows_stay_here(
+    ConnectInfo(from): ConnectInfo<SocketAddr>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if request.uri().path() != FLOWS || from.ip().to_canonical().is_loopback() {
+        return next.run(request).await;
+    }
+    let refusal = Failure::bad("flows are shown only to clients at a loopback address");
+    let hint = "use `ssh -L 6782:127.0.0.1:6782 HOST`, or run `weft watch` on the host";
+    refusal.hint(hint).into_response()
 }
 
 /// Refuses requests that name another host: a web page must not read the status through a browser

@@ -12,6 +12,10 @@ use serde_json::{Value, json};
 
 const PAGE: &str = include_str!("../src/status_page/page.html");
 const REPORT: &str = include_str!("../cli/tests/snapshots/status-busy.json");
+const FLOWS: &str = r#"[
+    { "time_ms": 2000, "from": "web1", "to": "db", "port": 5432, "protocol": "tcp", "verdict": "unanswered", "answer_us": null, "why": "host2 is not reached" },
+    { "time_ms": 1000, "from": "web1", "to": "web2", "port": null, "protocol": "ping", "verdict": "answered", "answer_us": 310, "why": null }
+]"#;
 const DARK: &str = "--blink-settings=preferredColorScheme=0";
 const LIGHT: &str = "--blink-settings=preferredColorScheme=1";
 
@@ -44,6 +48,23 @@ fn one_host_of_a_thousand_is_found_by_keyboard() {
         matches!(rows(&page)[..], [row] if row.contains(">host777<")),
         "{page}"
     );
+}
+
+#[test]
+fn flows_are_shown_once_they_are_opened() {
+    assert!(!browse(serve(report(2), ""), &[]).contains(">5432/tcp<"));
+    let picture = format!(
+        "--screenshot={}/page-flows.png",
+        env!("CARGO_TARGET_TMPDIR")
+    );
+    let open = "setTimeout(() => document.querySelector('summary').click(), 300)";
+    let page = browse(
+        serve(report(2), open),
+        &["--window-size=1280,1600", &picture],
+    );
+    for cell in [">5432/tcp<", ">host2 is not reached<", ">in 0.31 ms<"] {
+        assert!(page.contains(cell), "{cell}: {page}");
+    }
 }
 
 #[test]
@@ -98,9 +119,10 @@ fn serve(report: Value, script: &str) -> SocketAddr {
         for mut client in listener.incoming().flatten() {
             let lines = BufReader::new(&client).lines().map_while(Result::ok);
             let head: String = lines.take_while(|line| !line.is_empty()).collect();
-            let (kind, body) = match head.starts_with("GET /status/brief ") {
-                true => ("application/json", &report),
-                false => ("text/html; charset=utf-8", &page),
+            let (kind, body) = match head.split(' ').nth(1) {
+                Some("/status/brief") => ("application/json", report.as_str()),
+                Some("/status/flows") => ("application/json", FLOWS),
+                _ => ("text/html; charset=utf-8", page.as_str()),
             };
             let _ = write!(
                 client,

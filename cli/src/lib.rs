@@ -51,7 +51,7 @@ mod trace;
 pub mod typed;
 pub mod values;
 pub mod variables;
-mod watch;
+pub mod watch;
 pub mod weave;
 pub mod weave_name;
 

@@ -23,7 +23,7 @@ use crate::with_causes;
 use flows::{Flow, Flows, Protocol, Verdict};
 
 /// Arguments of `watch`.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct WatchArgs {
     /// Show only what these say or hear: names or addresses [default: all]
     #[arg(value_name = "NAME|IP")]
@@ -43,9 +43,9 @@ Examples:
   weft watch --dropped db    what gets no answer from db, and why
   weft watch --port 5432 --json";
 
-/// One line.
-#[derive(Debug, Serialize)]
-pub(crate) struct FlowRecord {
+/// A flow and what became of it: one line of `weft watch`.
+#[derive(Debug, Clone, Serialize)]
+pub struct FlowRecord {
     /// Unix time in milliseconds.
     time_ms: u64,
     from: String,
@@ -84,7 +84,10 @@ impl std::fmt::Display for FlowRecord {
 }
 
 /// Tells of all that begins, until `show` says that nobody reads any more.
-pub(crate) async fn watch(
+///
+/// # Errors
+/// The router does not answer, a name in `args` is unknown, or the bridges' ports cannot be listened at.
+pub async fn watch(
     client: &Client,
     args: &WatchArgs,
     mut show: impl FnMut(&FlowRecord) -> bool,

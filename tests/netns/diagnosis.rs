@@ -233,6 +233,41 @@ fn who_gets_no_answer_is_shown_with_the_reason() {
 }
 
 #[test]
+fn the_status_page_has_flows_for_its_own_host_and_only_while_it_asks() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("page-flows", 2, 1, &["--status-addr", "0.0.0.0:6782"]);
+    let is_watching = || {
+        let sockets = lab.ok("host1", &["cat", "/proc/net/packet"]);
+        // Those for all ethertypes.
+        sockets.contains(" 0003 ")
+    };
+    assert!(!is_watching());
+    eventually("a ping is shown", SOON, || {
+        lab.ping("c1", "c2")?;
+        let get = ["http-get", "127.0.0.1:6782", "/status/flows"];
+        let flows = lab.task("host1", &get).concat();
+        let ping = r#""from":"c1","to":"c2","port":null,"protocol":"ping","verdict":"answered""#;
+        ensure(flows.contains(ping), flows)
+    });
+    assert!(is_watching());
+
+    let get = |path: &str| {
+        let request = format!("GET {path} HTTP/1.0\\r\\nHost: 127.0.0.1\\r\\n\\r\\n");
+        let line = format!("exec 3<>/dev/tcp/host1/6782; printf '{request}' >&3; cat <&3");
+        lab.ok("host2", &["bash", "-c", &line])
+    };
+    assert!(get("/status/brief").contains(" 200 OK"));
+    let refused = get("/status/flows");
+    assert!(
+        refused.contains("only to clients at a loopback"),
+        "{refused}"
+    );
+    eventually("the watch ends", NOTICED, || ensure(!is_watching(), ""));
+}
+
+#[test]
 fn a_trace_ends_where_a_container_is_not_reached() {
     if !possible() {
         return;

@@ -1,0 +1,112 @@
+//! The latest flows for the status page: what `weft watch` shows, watched only while a page asks.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use tokio::time::sleep;
+use weft_api::Client;
+use weft_cli::watch::{FlowRecord, WatchArgs, watch};
+use weft_cli::with_causes;
+
+/// How many are kept: `ROWS` in the page.
+const MAX_FLOWS: usize = 200;
+/// The watch ends this long after the last request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The flows of this host's containers.
+#[derive(Clone)]
+pub(crate) struct RecentFlows {
+    router: Client,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+enum State {
+    #[default]
+    Idle,
+    Watching {
+        asked: Instant,
+        newest_first: VecDeque<FlowRecord>,
+    },
+    /// Told to the next who asks; the request after that starts another watch.
+    Failed(String),
+}
+
+impl RecentFlows {
+    /// Those of the router with this control socket. Nothing is watched yet.
+    pub(crate) fn new(socket: &Path) -> Self {
+        Self {
+            router: Client::new(socket),
+            state: Arc::default(),
+        }
+    }
+
+    /// The latest flows, newest first. The first request starts the watch, and gets none.
+    ///
+    /// # Errors
+    /// Why frames cannot be watched.
+    pub(crate) fn get(&self) -> Result<VecDeque<FlowRecord>, String> {
+        let mut state = self.state();
+        let newest_first = match std::mem::take(&mut *state) {
+            State::Failed(why) => return Err(why),
+            State::Watching { newest_first, .. } => newest_first,
+            State::Idle => {
+                self.start().map_err(|error| with_causes(&error))?;
+                VecDeque::new()
+            }
+        };
+        *state = State::Watching {
+            asked: Instant::now(),
+            newest_first: newest_first.clone(),
+        };
+        Ok(newest_first)
+    }
+
+    /// Watches on a thread of its own, since containers decide how much there is to see.
+    fn start(&self) -> anyhow::Result<()> {
+        let flows = self.clone();
+        let thread = thread::Builder::new().name("flows".to_owned());
+        let started = thread.spawn(move || {
+            *flows.state() = match flows.watch_until_idle() {
+                Ok(()) => State::Idle,
+                Err(error) => State::Failed(with_causes(&error)),
+            };
+        });
+        started.map(drop).context("cannot start a thread")
+    }
+
+    fn watch_until_idle(&self) -> anyhow::Result<()> {
+        let keep = |flow: &FlowRecord| {
+            if let State::Watching { newest_first, .. } = &mut *self.state() {
+                newest_first.truncate(MAX_FLOWS - 1);
+                newest_first.push_front(flow.clone());
+            }
+            true
+        };
+        let idle = async {
+            while self.is_wanted() {
+                sleep(IDLE_TIMEOUT / 5).await;
+            }
+        };
+        let all = WatchArgs::default();
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.enable_all().build()?.block_on(async {
+            tokio::select! {
+                ended = watch(&self.router, &all, keep) => ended,
+                () = idle => Ok(()),
+            }
+        })
+    }
+
+    fn is_wanted(&self) -> bool {
+        matches!(*self.state(), State::Watching { asked, .. } if asked.elapsed() < IDLE_TIMEOUT)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
