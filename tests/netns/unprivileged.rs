@@ -75,7 +75,10 @@ fn open_tun_for_all(folder: &Path) {
 /// The program is copied to where nobody can reach it, whatever folder it was built in.
 fn lab_of_nobody(folder: &Path, name: &str) -> Command {
     let program = folder.join("weft");
-    fs::copy(WEFT, &program).unwrap();
+    // By another process: a program that this one has open for writing is "busy" as long as a child that
+    // another test has just forked has it open too.
+    let mut copy = Command::new("install");
+    run(copy.args(["-m", "755", WEFT]).arg(&program)).success();
     let mut command = Command::new(program);
     command
         .args(["lab", "--name", name, "--json"])
