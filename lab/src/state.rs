@@ -413,7 +413,12 @@ mod tests {
         let error = dir.lock().unwrap_err().to_string();
         assert!(error.contains("at work on lab t"), "{error}");
         drop(held);
-        assert!(dir.lock().is_ok());
+        // A process that another test is starting holds a copy of the lock until it executes its program.
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while let Err(error) = dir.lock() {
+            assert!(Instant::now() < deadline, "{error}");
+            thread::sleep(Duration::from_millis(1));
+        }
     }
 
     #[test]
