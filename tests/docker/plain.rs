@@ -130,7 +130,12 @@ fn sixty_containers_started_at_once_have_their_addresses_from_the_first_instruct
     });
     for host in bed.names() {
         for number in 0..20 {
-            let logs = bed.ok(&host, &["docker", "logs", &format!("c{number}-{host}")]);
+            // `docker run -d` does not wait for what a container prints.
+            let logs = eventually("the first instruction has printed", SOON, || {
+                let logs = bed.on(&host, &["docker", "logs", &format!("c{number}-{host}")]);
+                let is_there = logs.printed.contains("inet ");
+                ensure(is_there, format!("{logs:?}")).map(|()| logs.printed)
+            });
             let address = at_first(&logs);
             assert!(
                 addresses.insert(address.clone()),
