@@ -97,6 +97,12 @@ fn when_another_takes_over_networks_and_addresses_stay_true() {
     bed.power_on("node01");
     bed.ok("node01", &["weft", "launch", "node02"]);
     bed.start_docker("node01");
+    // Tasks go to the nodes that are ready then, and stay there.
+    eventually("the swarm has node01 again", LONG, || {
+        let state = "docker node inspect -f '{{.Status.State}}' node01";
+        let found = bed.on("node02", &["sh", "-c", state]);
+        ensure(found.printed.trim() == "ready", format!("{found:?}"))
+    });
     bed.ok("node02", &["docker", "service", "scale", "-d", "web=6"]);
     let all_hosts = ["node01", "node02", "node03"];
     let more = running(&bed, &all_hosts, "web", 6);

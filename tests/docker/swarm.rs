@@ -153,12 +153,12 @@ fn tasks_of_a_swarm_on_two_hosts_reach_each_other_by_name_and_the_internet() {
         bed.pings(host, from, to);
     }
     bed.pings("node02", &web[1], INTERNET);
-    let addresses = bed.ok("node01", &["docker", "exec", &web[0], "nslookup", "db"]);
-    assert_eq!(
-        addresses.matches("Name:").count(),
-        2,
-        "not both tasks: {addresses}"
-    );
+    // A ping needs one of the two only, and the other host's comes by gossip.
+    eventually("db is the name of both tasks", SOON, || {
+        let found = bed.on("node01", &["docker", "exec", &web[0], "nslookup", "db"]);
+        let has_both = found.printed.matches("Name:").count() == 2;
+        ensure(found.code == Some(0) && has_both, format!("{found:?}"))
+    });
 
     // A container by hand, and one that is on weft without the swarm: they find the services too.
     let run = format!("docker run -d --name hand --network weavenet1 {BUSYBOX} sleep infinity");
