@@ -1,5 +1,6 @@
 //! Policies in the course of time: what goes on, what is told, and what becomes of rules; `policy_cases.rs` has what they mean.
 
+use std::io::Read;
 use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
@@ -56,7 +57,12 @@ fn what_is_there_goes_on_and_what_comes_is_shut_from_the_start() {
         "exec 3<>/dev/tcp/{db}/7001; for n in $(seq 40); do echo -n x >&3; read -N1 -t 5 -u3 c && echo $c; sleep 0.1; done"
     );
     let mut call = lab.command("c1", &["bash", "-c", &call]);
-    let call = call.stdout(Stdio::piped()).spawn().unwrap();
+    let mut call = call.stdout(Stdio::piped()).spawn().unwrap();
+    // Its first answer shows that it is there.
+    let mut first = [0; 2];
+    let output = call.stdout.as_mut().unwrap();
+    output.read_exact(&mut first).unwrap();
+    assert_eq!(&first, b"x\n");
     lab.pings("c1", "c4", SOON);
     apply(
         &lab,
@@ -67,7 +73,7 @@ fn what_is_there_goes_on_and_what_comes_is_shut_from_the_start() {
         ensure(lab.ping("c1", "c4").is_err(), "it answers")
     });
     let answers = super::support::finish(call, "the call").success();
-    assert_eq!(answers.lines().count(), 40, "{answers}");
+    assert_eq!(1 + answers.lines().count(), 40, "{answers}");
 
     // Who denied it is told, where it was denied.
     let refused = lab.ok("host2", &["weft", "policy", "denied"]);
