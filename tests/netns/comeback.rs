@@ -38,11 +38,13 @@ fn a_full_disk_holds_up_addresses_alone_and_they_come_when_there_is_room() {
         &["weft", "dns-add", "10.32.9.9", "--name", "late.weft.local"],
     );
     assert!(refused.failure(1).contains("make room"));
+    eventually("the request waits for the disk", SOON, || {
+        let status = lab.ok("host2", &["weft", "status", "ipam"]);
+        ensure(status.contains("waiting for the disk"), status)
+    });
     // It may say that it waits, and what for.
     let said = lab.ok("host2", &["cat", "/run/more"]);
     assert!(!said.lines().any(|line| line.starts_with("10.")), "{said}");
-    let status = lab.ok("host2", &["weft", "status", "ipam"]);
-    assert!(status.contains("waiting for the disk"), "{status}");
 
     lab.ok("host2", &["rm", "/run/small/fill"]);
     eventually("the address is there", SOON, || {

@@ -244,7 +244,8 @@ fn what_a_process_held_is_freed_and_a_namespace_that_is_made_anew_has_it_again()
             ensure(found.is_empty(), found)
         });
     };
-    let start = "unshare -n sleep 1000 >/dev/null 2>&1 & sleep 0.5; echo $!";
+    let start = "unshare -n sleep 1000 >/dev/null 2>&1 &
+        until grep -qx sleep /proc/$!/comm; do sleep 0.05; done; echo $!";
     let pid = lab.ok("host1", &["sh", "-ec", start]);
     let target = format!("pid:{}", pid.trim());
     let address = lab.ok("host1", &["weft", "attach", "--name", "service", &target]);
