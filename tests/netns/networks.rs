@@ -75,8 +75,11 @@ fn everybody_reaches_everybody(lab: &Lab, network: &Addresses) {
             lab.pings(from, address, SOON * 3);
             // The resolver answers on each network's own bridge.
             let known_by = ["blue", "red"].map(|color| format!("{color}-{to}.weft.local"));
-            let reached = known_by.iter().any(|name| lab.ping(from, name).is_ok());
-            assert!(reached, "{from} does not reach {to} by name");
+            // Names come by gossip, which frames do not wait for.
+            eventually(&format!("{from} reaches {to} by name"), SOON, || {
+                let reached = known_by.iter().any(|name| lab.ping(from, name).is_ok());
+                ensure(reached, "it does not")
+            });
         }
     }
 }

@@ -46,9 +46,12 @@ fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
         said.contains("the 3 hosts that stay have the new password"),
         "{said}"
     );
-    let listed = lab.ok("host2", &["weft", "password", "list"]);
-    assert!(listed.ends_with("accepted by 3 of 3 hosts\n"), "{listed}");
-    assert_eq!(listed.lines().count(), 1, "{listed}");
+    // The command waits for what its own host knows.
+    eventually("host2 knows that all have the new one alone", SOON, || {
+        let listed = lab.ok("host2", &["weft", "password", "list"]);
+        let by_all = listed.ends_with("accepted by 3 of 3 hosts\n");
+        ensure(by_all && listed.lines().count() == 1, listed)
+    });
     let printed = String::from_utf8(pings.wait_with_output().unwrap().stdout).unwrap();
     assert!(!printed.contains("lost"), "{printed}");
 
