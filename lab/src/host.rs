@@ -1,5 +1,5 @@
 //! An emulated host: process number 1 of its own pid namespace, with its own network, mounts, host
-//! name, `/etc`, `/run` and `/var/lib`. It bears its containers, and leaves each one's network
+//! name, `/etc`, `/run` and `/var/lib`. It spawns its containers, and leaves each one's network
 //! namespace under its name in `/run/netns`, where `weft attach netns:c1` looks.
 
 use std::fs::{self, File};

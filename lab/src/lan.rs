@@ -22,7 +22,7 @@ const BRIDGE: &str = "lan";
 /// What is written to that pipe when the lab may outlive the command that brought it up.
 pub(crate) const STAY: &str = "stay";
 
-/// Makes the LAN and bears its hosts; returns when all of them are ready.
+/// Makes the LAN and spawns its hosts; returns when all of them are ready.
 pub(crate) fn set_up(layout: Layout) -> Result<()> {
     weft_net::mounts::cut_off()?;
     weft_net::mounts::mount_proc()?;

@@ -6,14 +6,14 @@
 //! tool but this program, and no root where the system gives user namespaces to everybody.
 //!
 //! ```text
-//! weft lab be lan         process number 1: bridge "lan" with ports host1, host2, …; ends with all
-//!  +- weft lab be host1   eth0 198.18.0.1, own /run /etc /var/lib; a router runs here
-//!  |   +- weft lab be c1  a container, known to its host as netns:c1
-//!  +- weft lab be host2
-//!      +- weft lab be c2
+//! weft lab run-as lan         process number 1: bridge "lan" with ports host1, host2, …; ends with all
+//!  +- weft lab run-as host1   eth0 198.18.0.1, own /run /etc /var/lib; a router runs here
+//!  |   +- weft lab run-as c1  a container, known to its host as netns:c1
+//!  +- weft lab run-as host2
+//!      +- weft lab run-as c2
 //! ```
 //!
-//! Begin with `layout` (what there is), `spawn_place` (how a place comes to be) and `up` (the steps).
+//! Begin with `layout` (what there is), `spawn_place` (how a place is spawned) and `up` (the steps).
 //! Everything a lab is made of ends with one process, see `lan`; what is on disk is in `state`.
 //!
 //! Invariant: this crate is entered before any thread or runtime is started, because only a process
@@ -91,7 +91,7 @@ enum LabCommand {
     /// Undo a cut
     Mend(wires::WireArgs),
     #[command(hide = true)]
-    Be(take_place::BeArgs),
+    RunAs(take_place::RunAsArgs),
 }
 
 /// Runs `weft lab` and says how it ended: 0 if well, 1 if not, 3 if the lab to bring up is up
@@ -112,7 +112,7 @@ pub fn run(args: LabArgs) -> ExitCode {
         Some(LabCommand::Ping(args)) => ping::run(&args),
         Some(LabCommand::Cut(args)) => succeed(wires::cut(&args)),
         Some(LabCommand::Mend(args)) => succeed(wires::mend(&args)),
-        Some(LabCommand::Be(args)) => succeed(take_place::be(&args)),
+        Some(LabCommand::RunAs(args)) => succeed(take_place::run_as(&args)),
     };
     result.unwrap_or_else(|error| {
         say::progress(&format!("weft lab: {error:#}"));

@@ -45,7 +45,7 @@ impl Resolver {
     };
 }
 
-/// Furnishes a host.
+/// Sets up the mounts of a host.
 pub(crate) fn host(names: &Names<'_>) -> Result<()> {
     let program = std::env::current_exe().context("cannot tell where the weft program is")?;
     // Held before anything is mounted over the way to them.
@@ -66,7 +66,7 @@ pub(crate) fn host(names: &Names<'_>) -> Result<()> {
     shadow("/var/lib", "/run/lab/var-lib", &[("weft", None)])
 }
 
-/// Furnishes a container, within a host that is.
+/// Sets up the mounts of a container, on top of those of its host.
 pub(crate) fn container(names: &Names<'_>) -> Result<()> {
     let lab = hold(Path::new("/run/lab"))?;
     mount_empty("/run")?;

@@ -1,8 +1,8 @@
-//! How a place comes to be: a process that makes new namespaces for itself and starts itself again
+//! How a place is spawned: a process that makes new namespaces for itself and starts itself again
 //! inside them, as process number 1.
 //!
 //! ```text
-//! parent                 lab be PLACE               lab be PLACE --inside
+//! parent                 lab run-as PLACE           lab run-as PLACE --inside
 //!   | --- starts ----------> | makes namespaces
 //!   |                        | --- starts ---------------> | waits
 //!   | <-- "spawned PID" -----| ends                        |
@@ -38,7 +38,7 @@ pub(crate) struct Spawned {
 }
 
 impl Spawned {
-    /// Bears a place; what goes wrong in it later is written to `log`.
+    /// Spawns a place; what goes wrong in it later is written to `log`.
     pub(crate) fn spawn(place: Place, layout: Layout, log: Stdio) -> Result<Self> {
         let mut child = command(place, layout)
             .stdin(Stdio::piped())
@@ -91,7 +91,7 @@ pub(super) fn command(place: Place, layout: Layout) -> Command {
     let mut command = Command::new(OURSELVES);
     command
         .arg0("weft")
-        .args(["lab", "be", &place.to_string()])
+        .args(["lab", "run-as", &place.to_string()])
         .args(["--hosts", &layout.hosts.to_string()])
         .args(["--containers", &layout.containers.to_string()]);
     sandbox::with_open_signals(&mut command);
@@ -113,7 +113,8 @@ pub(super) fn read_line(from: &mut impl BufRead) -> Result<String> {
 pub(crate) fn holds(line: &[u8], place: Place) -> bool {
     let words: Vec<_> = line.split(|byte| *byte == 0).collect();
     let place = place.to_string();
-    words.get(1..4) == Some(&[b"lab".as_slice(), b"be", place.as_bytes()])
+    // A lab that an earlier release brought up may still run, and there the subcommand was `be`.
+    matches!(words.get(1..4), Some([b"lab", b"run-as" | b"be", name]) if *name == place.as_bytes())
         && words.contains(&b"--inside".as_slice())
 }
 
@@ -147,12 +148,17 @@ mod tests {
     }
 
     #[test]
+    fn a_place_of_an_earlier_release_is_known_too() {
+        assert!(holds(b"weft\0lab\0be\0host1\0--inside\0", Place::Host(1)));
+    }
+
+    #[test]
     fn other_command_lines_hold_no_place() {
         for line in [
             b"".as_slice(),
             b"\0",
             b"weft\0lab\0",
-            b"sh\0-c\0lab be host1 --inside\0",
+            b"sh\0-c\0lab run-as host1 --inside\0",
         ] {
             assert!(!holds(line, Place::Host(1)));
         }

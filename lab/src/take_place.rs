@@ -11,7 +11,7 @@ use super::{container, host, lan};
 
 /// Takes a place in a lab (started by `weft lab up` only)
 #[derive(Debug, clap::Args)]
-pub(crate) struct BeArgs {
+pub(crate) struct RunAsArgs {
     place: Place,
     #[arg(long)]
     inside: bool,
@@ -19,8 +19,8 @@ pub(crate) struct BeArgs {
     layout: Layout,
 }
 
-/// Runs `lab be`. Comes back only outside, or if something failed; the parent has been told.
-pub(crate) fn be(args: &BeArgs) -> Result<()> {
+/// Runs `lab run-as`. Comes back only outside, or if something failed; the parent has been told.
+pub(crate) fn run_as(args: &RunAsArgs) -> Result<()> {
     let result = if args.inside {
         inside(args)
     } else {
@@ -33,7 +33,7 @@ pub(crate) fn be(args: &BeArgs) -> Result<()> {
     result
 }
 
-fn outside(args: &BeArgs) -> Result<()> {
+fn outside(args: &RunAsArgs) -> Result<()> {
     let mut kinds = vec![
         Namespace::Network,
         Namespace::Mount,
@@ -55,7 +55,7 @@ fn outside(args: &BeArgs) -> Result<()> {
     tell(&format!("spawned {}", child.id()))
 }
 
-fn inside(args: &BeArgs) -> Result<()> {
+fn inside(args: &RunAsArgs) -> Result<()> {
     if read_line(&mut io::stdin().lock())? != "go" {
         bail!("{} was left alone before it began", args.place);
     }

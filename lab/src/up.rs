@@ -222,7 +222,7 @@ fn settle_within(layout: Layout) -> Duration {
     SETTLE_WITHIN + SETTLE_EACH * layout.hosts.into()
 }
 
-/// Bears the lab; `known` says which process is to be ended if that fails.
+/// Spawns the lab; `known` says which process is to be ended if that fails.
 fn spawn(
     locked: &LockedDir,
     layout: Layout,

@@ -85,7 +85,7 @@ fn a_lab_whose_command_is_killed_on_the_way_up_comes_down() {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
-    eventually("the lab begins to be", SOON, || {
+    eventually("the first processes of the lab run", SOON, || {
         let found = processes_of(lab.name());
         ensure(found.len() >= 4, format!("{found:?}"))
     });
