@@ -24,7 +24,7 @@ fn span(start: u128, end: u128) -> Span {
     }
 }
 
-fn lone() -> Ring {
+fn standalone() -> Ring {
     let id = RingId {
         kind: RingKind::Standalone,
         bits: 1,
@@ -89,7 +89,7 @@ fn parts(entries: Vec<(Addr, Entry)>, claims: Vec<(Addr, PeerName, Claim)>) -> S
     SavedRing {
         entries,
         claims,
-        ..SavedRing::from_ring(&lone())
+        ..SavedRing::from_ring(&standalone())
     }
 }
 
@@ -171,7 +171,7 @@ proptest! {
     #[test]
     fn founders_get_aligned_parts_that_differ_by_one_halving(count in 1..20_u8) {
         let founders: BTreeSet<_> = (1..=count).map(peer).collect();
-        let ring = Ring::bootstrap(pool(), lone().id, &founders);
+        let ring = Ring::bootstrap(pool(), standalone().id, &founders);
         let sizes: Vec<_> = ring.ranges().map(|(s, _)| s.size()).collect();
         let (min, max) = (sizes.iter().min().unwrap(), sizes.iter().max().unwrap());
         prop_assert!(max / min <= 2);
@@ -186,7 +186,7 @@ proptest! {
 #[test]
 fn three_founders_get_two_quarters_and_a_half() {
     let founders = BTreeSet::from([peer(1), peer(2), peer(3)]);
-    let ring = Ring::bootstrap(pool(), lone().id, &founders);
+    let ring = Ring::bootstrap(pool(), standalone().id, &founders);
     assert_eq!(ring.owned_by(peer(1)), [span(0, 16)]);
     assert_eq!(ring.owned_by(peer(2)), [span(16, 32)]);
     assert_eq!(ring.owned_by(peer(3)), [span(32, 64)]);
@@ -201,22 +201,22 @@ fn a_seeded_ring_depends_on_the_names_alone() {
         one.id(),
         Ring::seeded(pool(), &BTreeSet::from([peer(1)])).id()
     );
-    assert!(one.id() < lone().id());
+    assert!(one.id() < standalone().id());
 }
 
 #[test]
 fn more_founders_than_addresses_leave_some_without_space() {
     let pool: Cidr = "10.0.0.0/30".parse().unwrap();
     let founders: BTreeSet<_> = (1..=9).map(peer).collect();
-    let ring = Ring::bootstrap(pool, lone().id, &founders);
+    let ring = Ring::bootstrap(pool, standalone().id, &founders);
     assert_eq!(ring.owners().values().sum::<u128>(), 4);
 }
 
 #[test]
 fn a_takeover_wins_over_what_the_dead_peer_wrote_last() {
-    let mut unseen = lone();
+    let mut unseen = standalone();
     unseen.grant(span(0, 64), peer(1), peer(2)).unwrap();
-    let mut taken = lone();
+    let mut taken = standalone();
     assert_eq!(
         taken.take_over(peer(1), peer(3), Takeover::Stranger),
         pool().size()
@@ -274,7 +274,7 @@ fn parts_that_make_no_ring_are_refused() {
 
 #[test]
 fn a_claim_stands_until_its_claimant_takes_it_back() {
-    let mut ring = lone();
+    let mut ring = standalone();
     ring.claim(addr(3), peer(2)).unwrap();
     ring.claim(addr(3), peer(1)).unwrap();
     ring.claim(addr(4), peer(1)).unwrap();
@@ -295,7 +295,7 @@ fn claims_that_cannot_be_are_refused() {
         stamp: 1,
         held: true,
     };
-    let entry = *lone().entries().values().next().unwrap();
+    let entry = *standalone().entries().values().next().unwrap();
     let ring = |list: &[(u32, u8)]| {
         let claims: Vec<_> = list
             .iter()
@@ -311,9 +311,9 @@ fn claims_that_cannot_be_are_refused() {
 
 #[test]
 fn what_a_dead_peer_granted_unseen_does_not_come_back_after_it_was_taken_over() {
-    let mut unseen = lone();
+    let mut unseen = standalone();
     unseen.grant(span(16, 32), peer(1), peer(2)).unwrap();
-    let mut taken = lone();
+    let mut taken = standalone();
     let electors = BTreeSet::from([peer(3)]);
     taken.enact(1, &electors, &[span(0, 64)], peer(3), true);
     assert_eq!(merged(&unseen, &taken).owned_by(peer(3)), [pool().span()]);

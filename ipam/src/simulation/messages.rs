@@ -319,8 +319,8 @@ fn rings_that_are_too_large_together_are_refused() {
 }
 
 #[test]
-fn a_companion_counts_as_settled_when_we_know_all_it_knew() {
-    // A lone ring is replaced by that of peers 0 and 1, which peer 1 sends.
+fn an_awaited_peer_counts_as_settled_when_we_know_all_it_knew() {
+    // A standalone ring is replaced by that of peers 0 and 1, which peer 1 sends.
     let config = config(5, pool(), Init::Consensus(None), 0);
     let mut loser = Allocator::new(config, None, [0; 32], start()).unwrap();
     loser.prime(RequestId(1), start());

@@ -1,8 +1,8 @@
 //! Leases from the side of an elector: who renewed when, and whether we acknowledge.
 //!
 //! All times are by the uptime of this host and are not saved. After a start and after a change of the
-//! electors, all peers count as heard of just then, because others may have acknowledged them before without
-//! our knowing.
+//! electors, all peers count as having renewed just then, because others may have acknowledged them before
+//! without our knowing.
 //!
 //! Invariant: we never acknowledge what a decision may take away if we were asked to vote for it and do not
 //! know the outcome.
@@ -26,11 +26,11 @@ const MAX_USED: usize = 262_144;
 /// What this elector knows of other peers' leases.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Renewals {
-    /// The uptime at which all peers count as heard of.
+    /// The uptime at which all peers count as having renewed.
     since: Duration,
     /// The ring and electors that `since` is for.
     of: Option<(RingId, BTreeSet<PeerName>)>,
-    heard: BTreeMap<PeerName, Renewal>,
+    by_peer: BTreeMap<PeerName, Renewal>,
     pub(crate) opposed: Option<Opposed>,
 }
 
@@ -63,7 +63,7 @@ impl Allocator {
         let next_decision = ring.electorate().next_decision();
         let other_ring = self.renewals.of.as_ref().is_none_or(|(of, _)| *of != id);
         if other_ring {
-            self.renewals.heard.clear();
+            self.renewals.by_peer.clear();
             self.lease.clear();
         }
         let changed = self
@@ -84,8 +84,8 @@ impl Allocator {
 
     /// How long a peer has not asked us.
     pub(crate) fn silence(&self, peer: PeerName, now: Instant) -> Duration {
-        let heard = self.renewals.heard.get(&peer).map(|heard| heard.last);
-        let last = heard.unwrap_or_default().max(self.renewals.since);
+        let renewed = self.renewals.by_peer.get(&peer).map(|record| record.last);
+        let last = renewed.unwrap_or_default().max(self.renewals.since);
         self.clock.uptime(now).saturating_sub(last)
     }
 
@@ -111,7 +111,7 @@ impl Allocator {
         }
         let nonce = renewal.nonce;
         let message = if self.may_acknowledge(from, ring) {
-            let tell = self.note_heard(from, renewal, now);
+            let tell = self.note_renewal(from, renewal, now);
             ElectorMessage::Acked { nonce, tell }
         } else {
             ElectorMessage::Refused { nonce }
@@ -144,26 +144,26 @@ impl Allocator {
     }
 
     /// Notes a renewal; whether the peer should tell which addresses it has in use.
-    fn note_heard(&mut self, from: PeerName, renewal: RenewLease, now: Instant) -> bool {
+    fn note_renewal(&mut self, from: PeerName, renewal: RenewLease, now: Instant) -> bool {
         let last = self.clock.uptime(now);
         let gap = self.config.times.probation;
         let renewals = &mut self.renewals;
-        if renewals.heard.len() >= MAX_FOUNDERS && !renewals.heard.contains_key(&from) {
-            return false; // it counts as heard of at `since`
+        if renewals.by_peer.len() >= MAX_FOUNDERS && !renewals.by_peer.contains_key(&from) {
+            return false; // it counts as having renewed at `since`
         }
-        let heard = renewals.heard.entry(from).or_insert(Renewal {
+        let record = renewals.by_peer.entry(from).or_insert(Renewal {
             first: last,
             last,
             willing: renewal.willing,
             mark: 0,
             used: Vec::new(),
         });
-        if last.saturating_sub(heard.last) > gap {
-            heard.first = last;
+        if last.saturating_sub(record.last) > gap {
+            record.first = last;
         }
-        heard.last = last;
-        heard.willing = renewal.willing;
-        heard.mark != renewal.mark
+        record.last = last;
+        record.willing = renewal.willing;
+        record.mark != renewal.mark
     }
 
     pub(crate) fn handle_used(&mut self, from: PeerName, id: RingId, mark: u64, addrs: Vec<Addr>) {
@@ -172,13 +172,13 @@ impl Allocator {
         }
         let others = self
             .renewals
-            .heard
+            .by_peer
             .iter()
             .filter(|(peer, _)| **peer != from);
-        let known: usize = others.map(|(_, heard)| heard.used.len()).sum();
-        if let Some(heard) = self.renewals.heard.get_mut(&from) {
-            heard.mark = mark;
-            heard.used = if known + addrs.len() <= MAX_USED {
+        let known: usize = others.map(|(_, record)| record.used.len()).sum();
+        if let Some(record) = self.renewals.by_peer.get_mut(&from) {
+            record.mark = mark;
+            record.used = if known + addrs.len() <= MAX_USED {
                 addrs
             } else {
                 Vec::new()
@@ -188,10 +188,10 @@ impl Allocator {
 
     /// The addresses that peers had in use when they last told us.
     pub(crate) fn used_by(&self, peers: &BTreeSet<PeerName>) -> BTreeSet<Addr> {
-        let heard = peers
+        let records = peers
             .iter()
-            .filter_map(|peer| self.renewals.heard.get(peer));
-        heard.flat_map(|heard| &heard.used).copied().collect()
+            .filter_map(|peer| self.renewals.by_peer.get(peer));
+        records.flat_map(|record| &record.used).copied().collect()
     }
 
     /// A peer that can become an elector: it owns something, is within reach, and has renewed its lease all
@@ -201,13 +201,13 @@ impl Allocator {
         let owners = ring.owners();
         let uptime = self.clock.uptime(now);
         let probation = self.config.times.probation;
-        let heard = self.renewals.heard.iter().filter(|(peer, heard)| {
-            let lasting = uptime.saturating_sub(heard.first) >= probation
-                && uptime.saturating_sub(heard.last) < probation;
+        let candidates = self.renewals.by_peer.iter().filter(|(peer, record)| {
+            let lasting = uptime.saturating_sub(record.first) >= probation
+                && uptime.saturating_sub(record.last) < probation;
             let able = self.is_live(**peer) && owners.contains_key(*peer);
-            heard.willing && lasting && able && !electors.contains(*peer)
+            record.willing && lasting && able && !electors.contains(*peer)
         });
-        heard.map(|(peer, _)| *peer).next()
+        candidates.map(|(peer, _)| *peer).next()
     }
 
     /// When the next peer out of reach will have been silent for long enough to be taken over.
