@@ -71,8 +71,8 @@ pub struct Gossip {
     debounce: Duration,
     tick_at: Instant,
     ticks: usize,
-    /// When something was last new.
-    pub(crate) news_at: Instant,
+    /// When the store last changed.
+    pub(crate) changed_at: Instant,
     /// What all that is told comes to, as long as nothing changes.
     pub(crate) sum: Option<u128>,
     pub(crate) warned: bool,
@@ -154,7 +154,7 @@ impl Gossip {
             debounce: DEBOUNCE,
             tick_at: now + TICK,
             ticks: 0,
-            news_at: now,
+            changed_at: now,
             sum: None,
             warned: false,
         })
@@ -180,7 +180,7 @@ impl Gossip {
         }
         let since = own.known().version;
         own.set(&key, &value);
-        self.note_news(self.us, since, self.us.name, now);
+        self.note_change(self.us, since, self.us.name, now);
         Ok(())
     }
 
@@ -191,7 +191,7 @@ impl Gossip {
         let own = self.store.own(self.us);
         let since = own.known().version;
         own.delete(&topic.key(), now);
-        self.note_news(self.us, since, self.us.name, now);
+        self.note_change(self.us, since, self.us.name, now);
     }
 
     /// Stops saying anything: others take us for gone as soon as they hear of it.
@@ -207,7 +207,7 @@ impl Gossip {
         for key in keys {
             own.delete(&key, now);
         }
-        self.note_news(self.us, since, self.us.name, now);
+        self.note_change(self.us, since, self.us.name, now);
         self.pass_on();
     }
 
@@ -268,7 +268,7 @@ impl Gossip {
         self.counters
     }
 
-    pub(crate) fn note_news(&mut self, run: Run, since: u64, from: PeerName, now: Instant) {
+    pub(crate) fn note_change(&mut self, run: Run, since: u64, from: PeerName, now: Instant) {
         if self.store.known(run).version == since {
             return;
         }
@@ -279,7 +279,7 @@ impl Gossip {
         if from != self.us.name {
             fresh.told_by.insert(from, self.store.known(run).version);
         }
-        self.news_at = now;
+        self.changed_at = now;
         self.sum = None;
         self.look_soon(now);
     }
@@ -334,7 +334,7 @@ impl Gossip {
         let changed: BTreeSet<PeerName> = self.fresh.keys().map(|run| run.name).collect();
         let told = self.view.look(&self.store, &changed, now);
         self.counters.ignored += told.ignored;
-        let changes = told.changes.into_iter().chain(self.find_clash(now));
+        let changes = told.changes.into_iter().chain(self.find_duplicate(now));
         self.events.extend(changes.map(Event::Change));
         for run in told.back {
             let since = self.store.known(run).version;
@@ -360,7 +360,7 @@ impl Gossip {
 
     /// A newer run with our name: told when it has come, and again while others have a connection with
     /// it, so that one that is gone is not told of for as long as it is remembered.
-    fn find_clash(&mut self, now: Instant) -> Option<Change> {
+    fn find_duplicate(&mut self, now: Instant) -> Option<Change> {
         let runs: Vec<Run> = self
             .store
             .runs_of(self.us.name)
@@ -393,10 +393,10 @@ impl Gossip {
             return None;
         }
         self.duplicate = Some((newest, now));
-        Some(Change::Clash { generation, info })
+        Some(Change::Duplicate { generation, info })
     }
 
-    /// Tells each neighbour the news it is not known to have.
+    /// Sends each neighbour the changes that it is not known to have.
     fn pass_on(&mut self) {
         let fresh = std::mem::take(&mut self.fresh);
         self.debounce = match fresh.len() > MANY {
@@ -406,26 +406,26 @@ impl Gossip {
         if fresh.is_empty() {
             return;
         }
-        let mut news: Vec<_> = self.neighbours.keys().map(|_| Delta::default()).collect();
+        let mut deltas: Vec<_> = self.neighbours.keys().map(|_| Delta::default()).collect();
         for (run, fresh) in &fresh {
-            self.add_fresh(&mut news, *run, fresh);
+            self.add_fresh(&mut deltas, *run, fresh);
         }
-        let told = self.neighbours.keys().copied().zip(news);
-        let told: Vec<_> = told.filter(|(_, news)| !news.is_empty()).collect();
-        for (to, news) in told {
-            self.send(to, news.into_bytes());
+        let told = self.neighbours.keys().copied().zip(deltas);
+        let told: Vec<_> = told.filter(|(_, delta)| !delta.is_empty()).collect();
+        for (to, delta) in told {
+            self.send(to, delta.into_bytes());
         }
     }
 
-    /// Adds what is new of one run to the news of each neighbour.
-    fn add_fresh(&mut self, news: &mut [Delta], run: Run, fresh: &ChangedRun) {
+    /// Adds what is new of one run to the delta for each neighbour.
+    fn add_fresh(&mut self, deltas: &mut [Delta], run: Run, fresh: &ChangedRun) {
         let Some(state) = self.store.get(run) else {
             return;
         };
         let (ours, view) = (state.known(), &self.view);
         let near = view.linked_peers_of(run.name);
-        for ((to, neighbour), news) in self.neighbours.iter_mut().zip(news) {
-            // Everybody tells its own news itself.
+        for ((to, neighbour), delta) in self.neighbours.iter_mut().zip(deltas) {
+            // Each peer sends its own changes to its neighbours itself.
             if run.name == *to || near.binary_search(to).is_ok() {
                 continue;
             }
@@ -443,7 +443,7 @@ impl Gossip {
                 collected: 0,
             };
             let (since, sets) = state.writes_since(known);
-            if news.add(run, ours, since, sets) {
+            if delta.add(run, ours, since, sets) {
                 neighbour.note_has(run, ours.version);
             }
         }

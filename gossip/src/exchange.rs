@@ -1,8 +1,8 @@
 //! What is done with the messages of neighbours: how two find out what each of them lacks.
 //!
 //! ```text
-//!   summary ──► (sums keep differing) buckets ──► digest ──► delta: what the other one lacks
-//!                                                     └────► pull ──► delta
+//!   summary ──► (sums keep differing) bucket digests ──► digest ──► delta: what the other one lacks
+//!                                                            └────► pull ──► delta
 //! ```
 //!
 //! Checksums also differ while changes are on their way, so only a difference that persists is examined. A few runs are
@@ -13,7 +13,7 @@
 //! nothing is sent twice. Nobody requests those, except for a newer run with our own name, which hides ours. A block
 //! may be empty: it only says that the sender advertises this run (`view.rs` says what for).
 //!
-//! Invariants: each message is answered by one nearer to the end of the comparison, and news that brings
+//! Invariants: each message is answered by one nearer to the end of the comparison, and a delta that brings
 //! nothing new is not answered at all, so it ends; a neighbour gets no more than [`MAX_ANSWERS`] between
 //! two ticks, whatever it asks.
 
@@ -24,7 +24,7 @@ use tracing::{debug, warn};
 use weft_wire::PeerName;
 
 use crate::Gossip;
-use crate::message::{self, Block, Delta, KNOWN_LEN, MAX_BODY, MAX_WANTED, Message};
+use crate::message::{self, Block, Delta, KNOWN_LEN, MAX_BODY, MAX_PULLED, Message};
 use crate::run::{BUCKETS, Known, Run};
 use crate::store::{Applied, MAX_HELD, MAX_KEYS, MAX_RUNS};
 
@@ -69,7 +69,7 @@ impl Gossip {
         }
         match message {
             Message::Summary(sum) => self.on_summary(from, sum, now),
-            Message::Buckets(sums) => self.on_buckets(from, &sums),
+            Message::BucketDigests(sums) => self.on_bucket_digests(from, &sums),
             Message::Digest(mask, runs) => self.on_digest(from, mask, runs, now),
             Message::Pull(runs) => self.on_pull(from, runs),
             Message::Delta { more, blocks } => self.on_delta(from, more, &blocks, now),
@@ -78,7 +78,7 @@ impl Gossip {
 
     fn on_summary(&mut self, from: PeerName, theirs: u128, now: Instant) {
         let ours = self.sum();
-        let quiet = now.saturating_duration_since(self.news_at) >= COMPARE_DELAY;
+        let quiet = now.saturating_duration_since(self.changed_at) >= COMPARE_DELAY;
         let Some(neighbour) = self.neighbours.get_mut(&from) else {
             return;
         };
@@ -90,7 +90,7 @@ impl Gossip {
         }
     }
 
-    fn on_buckets(&mut self, from: PeerName, theirs: &[u64]) {
+    fn on_bucket_digests(&mut self, from: PeerName, theirs: &[u64]) {
         let ours = self.sums();
         let parts = ours.iter().zip(theirs).enumerate();
         let differ = parts.filter(|(_, (ours, theirs))| ours != theirs);
@@ -158,7 +158,7 @@ impl Gossip {
             match self.store.apply(block, now) {
                 Applied::Delta(since) => {
                     is_new = true;
-                    self.note_news(block.run, since, from, now);
+                    self.note_change(block.run, since, from, now);
                 }
                 Applied::Nothing | Applied::Behind => {}
                 Applied::Full => {
@@ -213,7 +213,7 @@ impl Gossip {
             return;
         };
         let mut runs = Vec::new();
-        for run in wanted.into_iter().take(MAX_WANTED) {
+        for run in wanted.into_iter().take(MAX_PULLED) {
             let known = self.store.known(run);
             // Asked from where we were then: what has come since makes it another question.
             let is_asked = neighbour.asked.get(&run) == Some(&known.version);
@@ -230,7 +230,7 @@ impl Gossip {
     /// Tells a neighbour these runs from where it knows them, as far as one message goes; of one that it
     /// knows as far as we do, that there is no more.
     fn tell(&mut self, to: PeerName, runs: Vec<(Run, Known)>) {
-        let mut news = Delta::default();
+        let mut delta = Delta::default();
         for (run, theirs) in runs {
             let Some(state) = self.store.get(run) else {
                 continue;
@@ -241,10 +241,10 @@ impl Gossip {
                 ..theirs
             };
             let (since, sets) = state.writes_since(theirs);
-            news.add(run, ours, since, sets);
+            delta.add(run, ours, since, sets);
         }
-        if !news.is_empty() {
-            self.answer(to, news.into_bytes());
+        if !delta.is_empty() {
+            self.answer(to, delta.into_bytes());
         }
     }
 
@@ -254,7 +254,7 @@ impl Gossip {
             self.send_digest(with, u64::MAX);
         } else {
             let sums = self.sums();
-            self.answer(with, message::buckets(&sums));
+            self.answer(with, message::bucket_digests(&sums));
         }
     }
 
@@ -295,13 +295,13 @@ impl Gossip {
     /// A message with all there is.
     #[cfg(test)]
     pub(crate) fn everything(&self) -> Vec<u8> {
-        let mut news = Delta::default();
+        let mut delta = Delta::default();
         for run in self.told() {
             let state = self.store.get(run).unwrap();
             let (since, sets) = state.writes_since(Known::default());
-            news.add(run, state.known(), since, sets);
+            delta.add(run, state.known(), since, sets);
         }
-        news.into_bytes()
+        delta.into_bytes()
     }
 
     /// Runs that others are told of: the newest of each peer within reach, and our own; in its place one

@@ -81,7 +81,7 @@ pub enum Change {
         peer: PeerName,
     },
     /// Another run with our name is newer than ours, and others take it for us. Comes again while it lives.
-    Clash {
+    Duplicate {
         /// Its generation.
         generation: u64,
         /// Who it is.

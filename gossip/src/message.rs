@@ -3,7 +3,7 @@
 //! ```text
 //!  message   version (1) | kind (1) | ...                numbers without a length are LEB128
 //!    summary   sum (16)                                  all runs, as one number
-//!    buckets   64 × sum (8)                              the same in parts
+//!    bucket digests   64 × sum (8)                       the same for each bucket
 //!    digest    mask (8) | runs, each: known, told        all runs of the parts in the mask; told: 1 if the
 //!                                                       sender tells others of it, 0 if it only has it
 //!    pull      runs, each: known                         tell me these from there on
@@ -29,7 +29,7 @@ pub(crate) const MAX_MESSAGE: usize = 65_507;
 /// The most bytes of runs or blocks in one message.
 pub(crate) const MAX_BODY: usize = 65_000;
 /// The most runs that are asked for in one message.
-pub(crate) const MAX_WANTED: usize = MAX_BODY / KNOWN_LEN;
+pub(crate) const MAX_PULLED: usize = MAX_BODY / KNOWN_LEN;
 
 /// A message between neighbours.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(crate) enum Message<'a> {
     /// The checksum of everything the sender knows.
     Summary(u128),
     /// One checksum for each bucket.
-    Buckets(Vec<u64>),
+    BucketDigests(Vec<u64>),
     /// The runs in these buckets, and how far the sender knows each.
     Digest(u64, Vec<(Run, Known, bool)>),
     /// A request for these runs, from these versions on.
@@ -89,9 +89,9 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Message<'_>, Malformed> {
     }
     let message = match r.u8("gossip kind")? {
         SUMMARY => Message::Summary(r.u128("gossip sum")?),
-        SUMS => {
+        BUCKET_DIGESTS => {
             let sums = (0..BUCKETS).map(|_| r.u64("gossip sums"));
-            Message::Buckets(sums.collect::<Result<_, _>>()?)
+            Message::BucketDigests(sums.collect::<Result<_, _>>()?)
         }
         DIGEST => {
             let mask = r.u64("gossip mask")?;
@@ -104,7 +104,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Message<'_>, Malformed> {
         }
         PULL => Message::Pull(read_runs(&mut r)?),
         DELTA => {
-            let more = r.bool("gossip news")?;
+            let more = r.bool("gossip delta")?;
             let mut blocks = Vec::new();
             while r.remaining() > 0 {
                 blocks.push(read_block(&mut r)?);
@@ -124,10 +124,10 @@ pub(crate) fn summary(sum: u128) -> Vec<u8> {
     w.into_bytes()
 }
 
-/// The bytes of the sums of all parts.
-pub(crate) fn buckets(sums: &[u64]) -> Vec<u8> {
+/// The bytes of the sums of all buckets.
+pub(crate) fn bucket_digests(sums: &[u64]) -> Vec<u8> {
     let mut w = Writer::new();
-    w.raw(&[VERSION, SUMS]);
+    w.raw(&[VERSION, BUCKET_DIGESTS]);
     for sum in sums {
         w.u64(*sum);
     }
@@ -145,7 +145,7 @@ pub(crate) fn digest(mask: u64, runs: &[(Run, Known, bool)]) -> Vec<u8> {
     w.into_bytes()
 }
 
-/// The bytes of a request for at most [`MAX_WANTED`] runs.
+/// The bytes of a request for at most [`MAX_PULLED`] runs.
 pub(crate) fn pull(runs: &[(Run, Known)]) -> Vec<u8> {
     let mut w = Writer::new();
     w.raw(&[VERSION, PULL]);
@@ -343,7 +343,7 @@ fn too_long(what: &'static str, value: usize, limit: usize) -> Malformed {
 
 const VERSION: u8 = 1;
 const SUMMARY: u8 = 0;
-const SUMS: u8 = 1;
+const BUCKET_DIGESTS: u8 = 1;
 const DIGEST: u8 = 2;
 const PULL: u8 = 3;
 const DELTA: u8 = 4;
@@ -381,7 +381,7 @@ mod tests {
         fn what_is_written_is_read(runs in runs(), mask: u64, sum: u128, told: bool, sums in vec(any::<u64>(), 64)) {
             let known: Vec<_> = runs.iter().map(|(run, known)| (*run, *known, told)).collect();
             read(&summary(sum), |read| assert_eq!(*read, Message::Summary(sum)));
-            read(&buckets(&sums), |read| assert_eq!(*read, Message::Buckets(sums.clone())));
+            read(&bucket_digests(&sums), |read| assert_eq!(*read, Message::BucketDigests(sums.clone())));
             read(&digest(mask, &known), |read| assert_eq!(*read, Message::Digest(mask, known.clone())));
             read(&pull(&runs), |read| assert_eq!(*read, Message::Pull(runs.clone())));
         }
@@ -398,9 +398,9 @@ mod tests {
                 Set { key, value: value.as_deref(), version }
             }).collect();
             let ours = Known { version, collected: 3 };
-            let mut news = Delta::default();
-            prop_assert!(news.add(run, ours, since, sets.iter().copied()));
-            let bytes = news.into_bytes();
+            let mut delta = Delta::default();
+            prop_assert!(delta.add(run, ours, since, sets.iter().copied()));
+            let bytes = delta.into_bytes();
             prop_assert!(bytes.len() <= MAX_MESSAGE);
             read(&bytes, |read| {
                 let Message::Delta { more: false, blocks } = read else { panic!("{read:?}") };
@@ -436,12 +436,12 @@ mod tests {
             version: 1,
             collected: 0,
         };
-        let mut news = Delta::default();
+        let mut delta = Delta::default();
         let added: Vec<_> = (0..5)
-            .map(|n| news.add(run(n), ours, 0, [set].into_iter()))
+            .map(|n| delta.add(run(n), ours, 0, [set].into_iter()))
             .collect();
         assert_eq!(added, [true, true, true, false, false]);
-        let bytes = news.into_bytes();
+        let bytes = delta.into_bytes();
         assert!(bytes.len() <= MAX_MESSAGE);
         read(&bytes, |read| {
             let Message::Delta { more: true, blocks } = read else {

@@ -33,10 +33,10 @@ impl Run {
 /// Runs are compared in so many parts.
 pub(crate) const BUCKETS: u32 = 64;
 
-/// A number for these three, which says whose turn it is.
-pub(crate) fn forwarder_rank(of: PeerName, to: PeerName, teller: PeerName) -> u64 {
+/// The rank of `forwarder` among those that could pass changes of `of` on to `to`; the lowest ones do.
+pub(crate) fn forwarder_rank(of: PeerName, to: PeerName, forwarder: PeerName) -> u64 {
     let pair = mix(name_bits(of) ^ name_bits(to).rotate_left(16));
-    mix(pair ^ name_bits(teller))
+    mix(pair ^ name_bits(forwarder))
 }
 
 fn name_bits(name: PeerName) -> u64 {

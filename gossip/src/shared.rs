@@ -135,8 +135,8 @@ impl<T: Object> SharedSet<T> {
                 Some(_) | None => return false,
             },
         };
-        let is_news = self.revision(id).is_none_or(|known| *known < revision);
-        let takes = is_news && self.make_room(id, &revision);
+        let is_newer = self.revision(id).is_none_or(|known| *known < revision);
+        let takes = is_newer && self.make_room(id, &revision);
         if takes {
             self.all.insert(id.clone(), Kept::new(revision, object));
         }

@@ -24,8 +24,8 @@ fn two_peers_know_each_other_at_once() {
         peer: name(2),
         entry: Entry::Peer(info(1)),
     };
-    let news = switch.news(1);
-    assert_eq!(news[..2], [Change::Live { peer: name(2) }, who]);
+    let changes = switch.take_changes(1);
+    assert_eq!(changes[..2], [Change::Live { peer: name(2) }, who]);
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_value_replaces_the_one_before_and_the_same_is_not_told_again() {
     let mut switch = Switch::line(2);
     switch.run_secs(1);
     let after = link(name(2), false);
-    switch.news(2);
+    switch.take_changes(2);
     switch.publish(1, &after);
     switch.publish(1, &after);
     switch.until(2, 1, &after, true);
@@ -66,7 +66,7 @@ fn a_value_replaces_the_one_before_and_the_same_is_not_told_again() {
         peer: name(1),
         entry: after,
     };
-    assert_eq!(switch.news(2), [told]);
+    assert_eq!(switch.take_changes(2), [told]);
 }
 
 #[test]
@@ -75,24 +75,27 @@ fn what_a_restarted_peer_still_has_is_never_withdrawn() {
     switch.run_secs(10);
     switch.kill(1);
     switch.run_secs(8);
-    switch.news(2);
-    switch.news(3);
+    switch.take_changes(2);
+    switch.take_changes(3);
     let added = record("new", 11);
     switch.start(1, 2, vec![record("c1", 1), added.clone()]);
     switch.connect(1, 2);
     switch.run_secs(60);
     for n in [2, 3] {
-        let names = switch.news(n).into_iter().filter(|change| match change {
-            Change::Published { entry, .. } | Change::Withdrawn { entry, .. } => {
-                matches!(entry, Entry::Name { .. })
-            }
-            Change::Live { .. }
-            | Change::Dead { .. }
-            | Change::Clash { .. }
-            | Change::Outrun { .. } => {
-                panic!("{change:?}")
-            }
-        });
+        let names = switch
+            .take_changes(n)
+            .into_iter()
+            .filter(|change| match change {
+                Change::Published { entry, .. } | Change::Withdrawn { entry, .. } => {
+                    matches!(entry, Entry::Name { .. })
+                }
+                Change::Live { .. }
+                | Change::Dead { .. }
+                | Change::Duplicate { .. }
+                | Change::Outrun { .. } => {
+                    panic!("{change:?}")
+                }
+            });
         let entry = added.clone();
         let peer = name(1);
         assert_eq!(
@@ -133,13 +136,13 @@ fn a_restart_with_more_than_fits_a_message_withdraws_nothing() {
     assert!(bytes < 700_000, "{bytes} bytes for 6000 names");
     switch.kill(1);
     switch.run_secs(5);
-    switch.news(2);
+    switch.take_changes(2);
     switch.start(1, 2, names);
     switch.connect(1, 2);
     switch.until(2, 1, &Entry::Peer(info(2)), true);
     switch.assert_rest();
     let withdrawn = |change: &Change| matches!(change, Change::Withdrawn { .. });
-    assert!(!switch.news(2).iter().any(withdrawn));
+    assert!(!switch.take_changes(2).iter().any(withdrawn));
 }
 
 #[test]
@@ -148,7 +151,7 @@ fn a_peer_out_of_reach_is_dead_after_fifteen_seconds() {
     switch.run_secs(30);
     switch.kill(1);
     for n in [2, 3] {
-        switch.news(n);
+        switch.take_changes(n);
     }
     let took = switch.until(3, 1, &record("c1", 1), false);
     assert!(
@@ -157,11 +160,14 @@ fn a_peer_out_of_reach_is_dead_after_fifteen_seconds() {
     );
     switch.run_secs(1);
     for n in [2, 3] {
-        assert_eq!(switch.news(n).last(), Some(&Change::Dead { peer: name(1) }));
+        assert_eq!(
+            switch.take_changes(n).last(),
+            Some(&Change::Dead { peer: name(1) })
+        );
     }
     switch.run_secs(900);
     for n in [2, 3] {
-        assert_eq!(switch.news(n), []);
+        assert_eq!(switch.take_changes(n), []);
     }
     switch.assert_rest();
 }
@@ -178,9 +184,9 @@ fn a_peer_that_leaves_is_gone_at_once_and_needs_no_answer() {
     assert_eq!(switch.known(3), [name(2)]);
     switch.kill(1);
     switch.run_secs(1);
-    switch.news(3);
+    switch.take_changes(3);
     switch.run_secs(900);
-    assert_eq!(switch.news(3), []);
+    assert_eq!(switch.take_changes(3), []);
 }
 
 #[test]
@@ -240,7 +246,7 @@ fn what_one_that_was_away_remembers_brings_nobody_back() {
     switch.run_secs(60);
     assert_eq!(switch.known(4), []);
     for n in 2..=4 {
-        switch.news(n);
+        switch.take_changes(n);
     }
     switch.connect(2, 4);
     // The third has nothing new to say, nor has anybody told it anything.
@@ -251,7 +257,7 @@ fn what_one_that_was_away_remembers_brings_nobody_back() {
     switch.run_secs(30);
     for n in 2..=4 {
         let is_back = |c: &Change| matches!(c, Change::Live { peer } if *peer == name(1));
-        assert!(!switch.news(n).iter().any(is_back), "at {n}");
+        assert!(!switch.take_changes(n).iter().any(is_back), "at {n}");
     }
     switch.assert_rest();
 }
@@ -291,7 +297,7 @@ fn what_is_lost_on_the_way_is_repaired() {
 
 /// Two that reach each other by frames alone, over a third, hear of each other from the third.
 #[test]
-fn what_is_relayed_carries_no_news() {
+fn what_is_relayed_carries_no_gossip() {
     let mut switch = Switch::line(3);
     for (one, other) in [(1, 3), (3, 1)] {
         let Entry::Link(to, link) = link(name(other), true) else {

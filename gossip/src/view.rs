@@ -317,7 +317,7 @@ impl Peer {
         let mut is_less = false;
         for (key, value) in state.changed_since(since) {
             if let Some(peer) = link_of(key) {
-                if let Some((_, flows)) = value.and_then(|value| carries_news(key, value)) {
+                if let Some((_, flows)) = value.and_then(|value| gossip_link(key, value)) {
                     self.links.insert(peer, flows);
                 } else {
                     is_less |= self.links.remove(&peer).is_some();
@@ -462,13 +462,13 @@ fn membership(state: &State) -> Option<Membership> {
 fn links_of(state: &State) -> BTreeMap<PeerName, bool> {
     let entries = state.prefixed(LINKS);
     entries
-        .filter_map(|(key, value)| carries_news(key, value))
+        .filter_map(|(key, value)| gossip_link(key, value))
         .collect()
 }
 
 /// Whom an entry tells of a connection with, and whether frames flow over it: gossip may in any case. Not
 /// over one that is relayed, which is for frames alone.
-fn carries_news(key: &str, value: &str) -> Option<(PeerName, bool)> {
+fn gossip_link(key: &str, value: &str) -> Option<(PeerName, bool)> {
     match read(key, value)? {
         Entry::Link(peer, link) => (!link.relayed).then_some((peer, link.established)),
         Entry::Peer(_)

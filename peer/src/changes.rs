@@ -26,7 +26,7 @@ impl Peer {
             Change::Withdrawn { peer, entry } => self.on_withdrawn(peer, entry, now),
             Change::Live { peer } => self.on_live(peer, now),
             Change::Dead { peer } => self.on_dead(peer, now),
-            Change::Clash { generation, info } => self.on_duplicate(generation, &info, now),
+            Change::Duplicate { generation, info } => self.on_duplicate(generation, &info, now),
             Change::Outrun { generation } => self.on_outrun(generation, now),
         }
     }

@@ -116,7 +116,7 @@ impl Peer {
         self.router.hold_off(&why, now);
     }
 
-    /// Others know a run of ours that is newer by its number and has left. What we say now is old news to them.
+    /// Others know a run of ours that is newer by its number and has left. They take what we say now for outdated.
     pub(crate) fn on_outrun(&mut self, generation: u64, now: Instant) {
         info!(
             generation,

@@ -48,7 +48,7 @@ fn a_peer_out_of_reach_and_silent_loses_its_names_everywhere_and_nobody_brings_t
     for _ in 0..240 {
         world.run_ms(250);
         for n in [0, 2, 3] {
-            assert_eq!(names_of(&world, n, 1), 0, "n{n} was told old news");
+            assert_eq!(names_of(&world, n, 1), 0, "n{n} was sent outdated entries");
         }
     }
     assert_eq!(names_of(&world, 4, 1), 0);

@@ -134,7 +134,7 @@ fn eight_between() -> Switch {
     switch
 }
 
-/// Has a peer say something that another one hears of as fast as news goes, long before anybody compares.
+/// Has a peer say something that another one hears of as fast as a delta travels, long before anybody compares.
 fn assert_told_soon(switch: &mut Switch, from: u16, to: u16, entry: &Entry) {
     switch.publish(from, entry);
     let took = switch.until(to, from, entry, true);

@@ -23,16 +23,16 @@ fn known(version: u64) -> Known {
     }
 }
 
-fn news(run: Run, since: u64, sets: &[(&str, Option<&str>, u64)]) -> Vec<u8> {
+fn delta(run: Run, since: u64, sets: &[(&str, Option<&str>, u64)]) -> Vec<u8> {
     let last = sets.last().map_or(since, |(_, _, version)| *version);
-    let mut news = Delta::default();
+    let mut delta = Delta::default();
     let sets = sets.iter().map(|(key, value, version)| Set {
         key,
         value: *value,
         version: *version,
     });
-    assert!(news.add(run, known(last), since, sets));
-    news.into_bytes()
+    assert!(delta.add(run, known(last), since, sets));
+    delta.into_bytes()
 }
 
 /// Two peers that know each other, and a stranger's messages to the first in the other's name; both
@@ -56,7 +56,7 @@ fn attacked(messages: &[Vec<u8>]) -> Switch {
 
 #[test]
 fn bytes_that_are_no_gossip_are_dropped_and_counted() {
-    let real = news(run(3, 1), 0, &[("peer", Some("x"), 1), ("a", None, 2)]);
+    let real = delta(run(3, 1), 0, &[("peer", Some("x"), 1), ("a", None, 2)]);
     // Every beginning of a real message, and every bit of it turned over.
     let mut messages: Vec<_> = (0..real.len()).map(|end| real[..end].to_vec()).collect();
     messages.extend([vec![0xff; 70_000], vec![]]);
@@ -79,8 +79,8 @@ fn bytes_that_are_no_gossip_are_dropped_and_counted() {
 fn nobody_writes_our_keys_or_makes_us_take_them_back() {
     let ours = run(1, 1);
     let forged = [
-        news(ours, 0, &[("peer", None, 1_000)]),
-        news(run(1, 99), 0, &[("peer", Some("x"), 1)]),
+        delta(ours, 0, &[("peer", None, 1_000)]),
+        delta(run(1, 99), 0, &[("peer", Some("x"), 1)]),
         digest(
             u64::MAX,
             &[(ours, known(u64::MAX), true), (run(1, 7), known(3), true)],
@@ -106,7 +106,7 @@ fn a_peer_with_too_many_keys_is_cut_off_and_no_one_else() {
                 (key.as_str(), Some(""), version)
             })
             .collect();
-        switch.forge(2, 1, &news(run(3, 1), since, &sets));
+        switch.forge(2, 1, &delta(run(3, 1), since, &sets));
     }
     assert_eq!(switch.peer(1).gossip.counters().refused, 5_000);
     switch.publish(2, &record("after", 1));
@@ -118,7 +118,7 @@ fn more_peers_than_there_is_room_for_are_left_out_and_counted() {
     let mut switch = Switch::line(2);
     switch.run_secs(1);
     for n in 0..MAX_RUNS as u16 + 10 {
-        switch.forge(2, 1, &news(run(100 + n, 1), 0, &[("peer", Some("x"), 1)]));
+        switch.forge(2, 1, &delta(run(100 + n, 1), 0, &[("peer", Some("x"), 1)]));
     }
     assert_eq!(switch.peer(1).gossip.counters().refused, 12);
     switch.publish(2, &record("after", 1));
@@ -147,19 +147,23 @@ fn entries_we_cannot_read_are_passed_over_and_counted() {
     ];
     switch.publish(2, &link(name(3), true));
     switch.run_secs(1);
-    switch.forge(2, 1, &news(them, 0, &sets));
+    switch.forge(2, 1, &delta(them, 0, &sets));
     switch.run_secs(1);
     let shown = &switch.peers[&name(1)].table.peers[&name(3)];
     assert_eq!(shown.len(), 2);
     assert_eq!(switch.peer(1).gossip.counters().ignored, 2);
-    switch.news(1);
-    switch.forge(2, 1, &news(them, 4, &[(key.as_str(), Some("nonsense"), 5)]));
+    switch.take_changes(1);
+    switch.forge(
+        2,
+        1,
+        &delta(them, 4, &[(key.as_str(), Some("nonsense"), 5)]),
+    );
     switch.run_secs(1);
     let gone = Change::Withdrawn {
         peer: name(3),
         entry: link(name(2), true),
     };
-    assert_eq!(switch.news(1)[0], gone);
+    assert_eq!(switch.take_changes(1)[0], gone);
 }
 
 #[test]
@@ -192,7 +196,7 @@ fn what_is_said_in_endless_entries_fills_no_memory() {
         let sets: Vec<_> = sets
             .map(|(at, key)| (key.as_str(), Some(value.as_str()), version(at)))
             .collect();
-        switch.forge(2, 1, &news(run(3, 1), n * 3, &sets));
+        switch.forge(2, 1, &delta(run(3, 1), n * 3, &sets));
     }
     assert!(switch.peer(1).gossip.counters().refused > 50);
     switch.publish(1, &record("after", 1));

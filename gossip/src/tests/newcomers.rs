@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::switch::{Switch, record};
 
-/// Some twenty messages full of news: what two tell at the same time meets.
+/// Some twenty messages full of changes: what two tell at the same time meets.
 #[test]
 fn a_newcomer_learns_all_from_two_without_waiting_for_a_tick() {
     let mut switch = Switch::apart(PEERS);

@@ -12,10 +12,11 @@ fn another_run_with_our_name_is_told_of_while_it_lives() {
     let now = switch.now;
     let entries = vec![Entry::Peer(info(1))];
     let mut clone = Gossip::new(name(1), 0, entries, now).unwrap();
-    let clashes = |clone: &mut Gossip| {
+    let duplicates = |clone: &mut Gossip| {
         let events = std::iter::from_fn(|| clone.poll_event()).collect::<Vec<_>>();
-        let is_clash = |e: &&Event| matches!(e, Event::Change(Change::Clash { generation: 1, .. }));
-        events.iter().filter(is_clash).count()
+        let is_duplicate =
+            |e: &&Event| matches!(e, Event::Change(Change::Duplicate { generation: 1, .. }));
+        events.iter().filter(is_duplicate).count()
     };
     let told = |switch: &mut Switch, clone: &mut Gossip| {
         let mut all = 0;
@@ -25,7 +26,7 @@ fn another_run_with_our_name_is_told_of_while_it_lives() {
             clone.handle_message(name(4), &bytes, now);
             switch.run_secs(1);
             clone.handle_timeout(switch.now);
-            all += clashes(clone);
+            all += duplicates(clone);
         }
         all
     };
@@ -52,8 +53,8 @@ fn a_newer_run_with_our_name_that_is_gone_is_heard_of_from_whoever_remembers_it(
     switch.start(1, 1, vec![]);
     switch.connect(1, 2);
     switch.run_secs(10);
-    let is_clash = |change: &Change| matches!(change, Change::Clash { generation: 5, .. });
-    assert!(switch.news(1).iter().any(is_clash));
+    let is_duplicate = |change: &Change| matches!(change, Change::Duplicate { generation: 5, .. });
+    assert!(switch.take_changes(1).iter().any(is_duplicate));
 }
 
 #[test]
@@ -70,8 +71,10 @@ fn a_run_that_left_and_has_a_greater_number_than_ours_is_told_of_once() {
     switch.start(1, 2, vec![record("c1", 1)]);
     switch.connect(1, 2);
     switch.run_secs(20);
-    let news = switch.news(1);
-    let outrun = news.iter().filter(|c| matches!(c, Change::Outrun { .. }));
+    let changes = switch.take_changes(1);
+    let outrun = changes
+        .iter()
+        .filter(|c| matches!(c, Change::Outrun { .. }));
     let outrun: Vec<_> = outrun.collect();
     assert_eq!(outrun, [&Change::Outrun { generation: 5 }]);
     assert!(!switch.knows(2, 1, &record("c1", 1)));
@@ -102,9 +105,9 @@ fn a_run_whose_number_no_clock_has_given_hides_nobody() {
     switch.run_secs(20);
     assert!(
         !switch
-            .news(1)
+            .take_changes(1)
             .iter()
-            .any(|c| matches!(c, Change::Clash { .. }))
+            .any(|c| matches!(c, Change::Duplicate { .. }))
     );
     assert!(switch.knows(2, 1, &record("c1", 1)));
     switch.kill(1);

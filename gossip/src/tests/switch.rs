@@ -243,7 +243,7 @@ impl Switch {
     }
 
     /// What was told since this was last asked.
-    pub(super) fn news(&mut self, n: u16) -> Vec<Change> {
+    pub(super) fn take_changes(&mut self, n: u16) -> Vec<Change> {
         std::mem::take(&mut self.peer(n).table.log)
     }
 
@@ -370,7 +370,7 @@ impl Table {
                 let entries = self.peers.get_mut(&peer).expect("it is live");
                 assert_eq!(entries.remove(&entry.topic()), Some(entry));
             }
-            Change::Clash { .. } | Change::Outrun { .. } => {}
+            Change::Duplicate { .. } | Change::Outrun { .. } => {}
             Change::Dead { peer } => {
                 let left = self.peers.remove(&peer).expect("it was live");
                 assert!(left.is_empty(), "not withdrawn: {left:?}");

@@ -8,7 +8,7 @@
 //! A connection over which no frames flow does not count: mostly it has just begun, but it may be dead, and then who
 //! noticed first would tell somebody who hears nothing, and does not know it.
 //!
-//! Invariant: where all agree on who is connected with whom, three tell, or all if there are fewer.
+//! Invariant: where all agree on who is connected with whom, three forward, or all if there are fewer.
 
 use weft_wire::PeerName;
 
@@ -51,12 +51,12 @@ impl View {
             self.neighbours.contains(&of),
         );
         let is_before = |other| {
-            let by_lot = forwarder_rank(of, to, other) < ours;
+            let ranks_before = forwarder_rank(of, to, other) < ours;
             let is_near = || near.binary_search(&other).is_ok();
             if we_are_near {
-                by_lot && is_near()
+                ranks_before && is_near()
             } else {
-                by_lot || is_near()
+                ranks_before || is_near()
             }
         };
         let others = peer.links.keys().copied().filter(|other| *other != self.us);
