@@ -68,7 +68,7 @@ up_vxlan1376() { local s; for s in A B; do
   ip -n ${H[$s]} link add vx0 type vxlan id 42 local $(uip $s) dstport 4789 nolearning
   hx $s bridge fdb append 00:00:00:00:00:00 dev vx0 dst $(uip $(other $s)); l2 $s vx0 1376; done; }
 
-# The underlay of both hosts, worse: no merging, and this many packets in 1000 lost.
+# The underlay of both hosts, worse: no coalescing (GRO), and this many packets in 1000 lost.
 weft_worse() {
   local s
   for s in A B; do

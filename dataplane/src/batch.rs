@@ -163,13 +163,13 @@ impl Batch {
         shared: &Shared,
         egress: &Arc<Egress>,
         mut header: UnicastHeader,
-        mut cut: Segmenter<'_>,
+        mut segmenter: Segmenter<'_>,
     ) {
-        header.unfinished = cut.leave_unfinished();
-        cut.fit(egress.limit.saturating_sub(OVERHEAD + UNICAST_LEN));
+        header.unfinished = segmenter.leave_unfinished();
+        segmenter.fit(egress.limit.saturating_sub(OVERHEAD + UNICAST_LEN));
         let header = header.emit();
-        while let Some(len) = cut.next_len() {
-            let write = |room: &mut [u8]| cut.write_next(room);
+        while let Some(len) = segmenter.next_len() {
+            let write = |room: &mut [u8]| segmenter.write_next(room);
             self.push(shared, egress, &header, len, write);
         }
     }

@@ -261,17 +261,18 @@ impl<'a> Loop<'a> {
             return counters.drop(DropReason::MalformedFrame, 1);
         };
         let vnet = VnetHeader::parse(header);
-        let (Ok(frame), Ok(cut)) = (Frame::new_checked(bytes), Segmenter::new(vnet, bytes)) else {
+        let (Ok(frame), Ok(segmenter)) = (Frame::new_checked(bytes), Segmenter::new(vnet, bytes))
+        else {
             return counters.drop(DropReason::MalformedFrame, 1);
         };
-        add(&counters.frames_captured, cut.frames());
+        add(&counters.frames_captured, segmenter.frames());
         add(&counters.bytes_captured, bytes.len());
         let (mac, at) = (frame.src(), Location::Local);
         if forwarding.macs.is_news(network, mac, at) {
             self.shared.report_mac(Sighting { network, mac, at });
         }
         match switch::decide_captured(&frame, network, &forwarding.view()) {
-            Captured::Drop(reason) => counters.drop(reason, cut.frames()),
+            Captured::Drop(reason) => counters.drop(reason, segmenter.frames()),
             Captured::Forward(destination) => {
                 let header = UnicastHeader {
                     hops: HOP_LIMIT,
@@ -281,7 +282,7 @@ impl<'a> Loop<'a> {
                     destination,
                 };
                 let Some(way) = forwarding.peer_routes.get(&destination) else {
-                    return counters.drop(DropReason::NoRoute, cut.frames());
+                    return counters.drop(DropReason::NoRoute, segmenter.frames());
                 };
                 if let Some(demand) = &way.demand {
                     demand.note_sent();
@@ -294,12 +295,12 @@ impl<'a> Loop<'a> {
                     }
                     None => self
                         .batch
-                        .push_frames(self.shared, &way.egress, header, cut),
+                        .push_frames(self.shared, &way.egress, header, segmenter),
                 }
             }
             Captured::Flood => match forwarding.answer(&frame, network) {
                 Some(answer) => self.answer(tap, &answer),
-                None => self.flood(forwarding, network, cut),
+                None => self.flood(forwarding, network, segmenter),
             },
         }
     }
@@ -329,12 +330,12 @@ impl<'a> Loop<'a> {
         }
     }
 
-    fn flood(&mut self, forwarding: &Forwarding, network: Network, mut cut: Segmenter<'_>) {
-        while let Some(len) = cut.next_len() {
+    fn flood(&mut self, forwarding: &Forwarding, network: Network, mut segmenter: Segmenter<'_>) {
+        while let Some(len) = segmenter.next_len() {
             let Some(frame) = self.flooded.get_mut(..len) else {
                 return self.shared.counters.drop(DropReason::MalformedFrame, 1);
             };
-            cut.write_next(frame);
+            segmenter.write_next(frame);
             let header = FloodHeader {
                 hops: HOP_LIMIT,
                 network,

@@ -27,7 +27,7 @@ pub(super) struct Delivery<'a> {
     /// Frames for other peers.
     relay: Batch,
     /// Frames for the TAP of `network`.
-    merge: Coalescer,
+    coalescer: Coalescer,
     network: Network,
     /// Receives through which some of them have waited.
     receives: u32,
@@ -38,7 +38,7 @@ impl<'a> Delivery<'a> {
         Self {
             shared,
             relay: Batch::new(),
-            merge: Coalescer::new(shared.tap.cuts_udp()),
+            coalescer: Coalescer::new(shared.tap.segments_udp()),
             network: Network::DEFAULT,
             receives: 0,
         }
@@ -46,7 +46,7 @@ impl<'a> Delivery<'a> {
 
     /// Whether frames wait to be coalesced with more.
     pub(super) fn is_waiting(&self) -> bool {
-        self.merge.is_waiting()
+        self.coalescer.is_waiting()
     }
 
     /// Ends a receive: sends what is for other peers, and hands on what waits to be put together with more, if that is not
@@ -125,29 +125,30 @@ impl<'a> Delivery<'a> {
         let malformed = DropReason::MalformedFrame;
         let frame = Frame::new_checked(bytes).map_err(|_| malformed)?;
         let vnet = super_frame_header(bytes, size).ok_or(malformed)?;
-        let cut = Segmenter::new(vnet, bytes).map_err(|_| malformed)?;
+        let segmenter = Segmenter::new(vnet, bytes).map_err(|_| malformed)?;
         match switch::decide_unicast(&header, &frame, &forwarding.view()) {
             Received::Drop(reason) => Err(reason),
             Received::Deliver => {
                 let (network, source) = (header.network, header.source);
                 let tap = self.arrive(&frame, network, source, forwarding)?;
-                // What came before it goes first.
+                // Frames that came before it are delivered before it.
                 self.flush(forwarding);
-                let merged = Coalesced {
+                let coalesced = Coalesced {
                     header: vnet,
                     frame: bytes,
-                    frames: cut.frames(),
+                    frames: segmenter.frames(),
                 };
-                inject(self.shared, tap, &merged);
+                inject(self.shared, tap, &coalesced);
                 Ok(())
             }
             Received::Relay => {
                 let way = forwarding.peer_routes.get(&header.destination);
                 let egress = &way.ok_or(DropReason::NoRoute)?.egress;
-                add(&self.shared.counters.frames_relayed, cut.frames());
+                add(&self.shared.counters.frames_relayed, segmenter.frames());
                 let hops = header.hops.saturating_sub(1);
                 let header = UnicastHeader { hops, ..header };
-                self.relay.push_frames(self.shared, egress, header, cut);
+                self.relay
+                    .push_frames(self.shared, egress, header, segmenter);
                 Ok(())
             }
         }
@@ -163,12 +164,12 @@ impl<'a> Delivery<'a> {
         let frame = Frame::new_checked(bytes).map_err(|_| DropReason::MalformedFrame)?;
         let (view, now) = (forwarding.view(), Instant::now());
         let decision = {
-            let mut seen = self
+            let mut duplicates = self
                 .shared
-                .seen
+                .duplicates
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            switch::decide_flood(&header, &frame, &view, &mut seen, now)
+            switch::decide_flood(&header, &frame, &view, &mut duplicates, now)
         };
         match decision {
             Flooded::Drop(reason) => return Err(reason),
@@ -222,8 +223,8 @@ impl<'a> Delivery<'a> {
             self.flush(forwarding);
             self.network = network;
         }
-        self.merge.push(frame.bytes(), unfinished, |merged| {
-            inject(shared, tap, &merged)
+        self.coalescer.push(frame.bytes(), unfinished, |coalesced| {
+            inject(shared, tap, &coalesced)
         });
         Ok(())
     }
@@ -252,23 +253,23 @@ impl<'a> Delivery<'a> {
     pub(super) fn flush(&mut self, forwarding: &Forwarding) {
         let shared = self.shared;
         let tap = shared.tap_of(self.network, forwarding);
-        self.merge.flush(|merged| match tap {
-            Some(tap) => inject(shared, tap, &merged),
+        self.coalescer.flush(|coalesced| match tap {
+            Some(tap) => inject(shared, tap, &coalesced),
             // The host left the network meanwhile.
             None => shared
                 .counters
-                .drop(DropReason::UnknownNetwork, merged.frames),
+                .drop(DropReason::UnknownNetwork, coalesced.frames),
         });
     }
 }
 
-fn inject(shared: &Shared, tap: &Tap, merged: &Coalesced<'_>) {
-    match tap.send(&merged.header.emit(), merged.frame) {
+fn inject(shared: &Shared, tap: &Tap, coalesced: &Coalesced<'_>) {
+    match tap.send(&coalesced.header.emit(), coalesced.frame) {
         Ok(()) => {
-            add(&shared.counters.frames_injected, merged.frames);
-            add(&shared.counters.bytes_injected, merged.frame.len());
+            add(&shared.counters.frames_injected, coalesced.frames);
+            add(&shared.counters.bytes_injected, coalesced.frame.len());
         }
-        Err(_) => shared.counters.drop(DropReason::TapFull, merged.frames),
+        Err(_) => shared.counters.drop(DropReason::TapFull, coalesced.frames),
     }
 }
 

@@ -1,9 +1,9 @@
 //! The two loops that frames go through, on plain OS threads.
 //!
 //! ```text
-//!  bridge ─ TAP ─▶ capture ─ decide ─ cut ─ seal ─▶ UDP       (threads "weft-capture")
-//!  further TAPs ─▶ the same, one thread for all             (thread "weft-networks")
-//!  bridge ◀─ TAP ─ inject ◀─ merge ◀─ decide ◀─ open ◀─ UDP   (threads "weft-receive", relay too)
+//!  bridge ─ TAP ─▶ capture ─ decide ─ segment ─ seal ─▶ UDP      (threads "weft-capture")
+//!  further TAPs ─▶ the same, one thread for all                  (thread "weft-networks")
+//!  bridge ◀─ TAP ─ inject ◀─ coalesce ◀─ decide ◀─ open ◀─ UDP   (threads "weft-receive", relay too)
 //! ```
 //!
 //! The control side owns all state. What the loops need of it they read from an immutable
@@ -147,7 +147,7 @@ struct Shared {
     /// Numbers the frames we flood, in whatever network.
     floods: FloodNumber,
     /// The flooded frames that came, from whichever neighbour.
-    seen: Mutex<DuplicateFilter>,
+    duplicates: Mutex<DuplicateFilter>,
     /// Numbers frames that go in pieces; no neighbour sees one twice while it matters.
     splits: AtomicU32,
     reports: mpsc::Sender<Report>,
@@ -323,7 +323,7 @@ impl Shared {
             sources: Sources::default(),
             counters: Counters::default(),
             floods: FloodNumber::starting_at(flood_start),
-            seen: Mutex::default(),
+            duplicates: Mutex::default(),
             splits: AtomicU32::new(0),
             reports,
             news: DashSet::new(),

@@ -24,7 +24,7 @@ pub(super) struct PriorityBoost {
     frames: u32,
     long: u32,
     waits: u32,
-    first: bool,
+    boosted: bool,
     rest: u32,
 }
 
@@ -41,18 +41,18 @@ impl PriorityBoost {
         let each = self.long / self.waits.max(1);
         (self.frames, self.long, self.waits) = (0, 0, 0);
         self.rest = self.rest.saturating_sub(1);
-        let first = match self.first {
+        let boosted = match self.boosted {
             false => each >= BEHIND && self.rest == 0,
             true => each >= KEEPS_UP,
         };
-        if first == self.first {
+        if boosted == self.boosted {
             return None;
         }
-        if !first {
+        if !boosted {
             self.rest = MIN_WINDOWS_BETWEEN;
         }
-        self.first = first;
-        Some(first)
+        self.boosted = boosted;
+        Some(boosted)
     }
 }
 
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loop_that_is_far_behind_goes_first_until_it_keeps_up() {
+    fn a_loop_that_is_far_behind_is_boosted_until_it_keeps_up() {
         let mut boost = PriorityBoost::default();
         assert_eq!(window(&mut boost, 1, 1, true), None);
         assert_eq!(window(&mut boost, 16, 16, true), None);

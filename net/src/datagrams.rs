@@ -1,8 +1,8 @@
 //! Many datagrams in one system call, in and out.
 //!
 //! What a datagram costs in the kernel is mostly the way through it, and datagrams of one length to or
-//! from one address can go it together: the kernel (or the network card) cuts the train on its way out and
-//! couples it on its way in. Trains are contiguous, so nothing is copied but by the kernel.
+//! from one address can go it together: the kernel (or the network card) segments the train on its way out and
+//! coalesces it on its way in. Trains are contiguous, so nothing is copied but by the kernel.
 //!
 //! A host may have several addresses. Each datagram comes with the one it was sent to, and can be sent from one: a
 //! filter or a NAT in between knows a conversation by both addresses.

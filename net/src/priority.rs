@@ -16,8 +16,8 @@ use std::io;
 use nix::libc;
 
 /// Ahead of whatever has the usual priority, behind what the host's operator puts first (−20).
-const FIRST: libc::c_int = -10;
-const SECOND: libc::c_int = FIRST + 1;
+const HIGHEST: libc::c_int = -10;
+const SECOND_HIGHEST: libc::c_int = HIGHEST + 1;
 const CONTROL: libc::c_int = -5;
 
 thread_local! {
@@ -30,7 +30,7 @@ thread_local! {
 /// # Errors
 /// Without the capability `CAP_SYS_NICE`. All works without, only slower.
 pub fn raise_highest() -> io::Result<()> {
-    set(FIRST)
+    set(HIGHEST)
 }
 
 /// Gives the calling thread the second highest priority that weft uses.
@@ -38,7 +38,7 @@ pub fn raise_highest() -> io::Result<()> {
 /// # Errors
 /// As [`raise_highest`].
 pub fn raise() -> io::Result<()> {
-    set(SECOND)
+    set(SECOND_HIGHEST)
 }
 
 /// Gives the calling thread a raised priority, below that of threads that forward frames.
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_goes_first_alone() {
+    fn only_the_calling_thread_is_raised() {
         if !testing::privileged() {
             return;
         }
@@ -101,7 +101,12 @@ mod tests {
             [raise_highest, raise, raise_control, restore]
                 .map(|change| change().map(|()| nice()).unwrap())
         });
-        let expected = [FIRST.into(), SECOND.into(), CONTROL.into(), before];
+        let expected = [
+            HIGHEST.into(),
+            SECOND_HIGHEST.into(),
+            CONTROL.into(),
+            before,
+        ];
         assert_eq!(changed.join().unwrap(), expected);
         assert_eq!(nice(), before);
     }

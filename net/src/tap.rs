@@ -1,7 +1,7 @@
 //! The router's end of its port on the bridge: frames out of the kernel, frames into it.
 //!
 //! Each frame has a header before it in which the kernel says, and is told, what is still to be done to
-//! the frame: a checksum to fill in, a super-frame to cut into frames. So a container's 64 KiB cross the
+//! the frame: a checksum to fill in, a super-frame to segment. So a container's 64 KiB cross the
 //! border in one call. What the header means is not this crate's affair.
 //!
 //! Synchronous, for the plain threads of the data plane. The device is *persistent*: it stays when
@@ -42,7 +42,7 @@ pub struct Tap {
     /// Where frames are written to if there are several queues. The kernel would move a flow to the queue that its
     /// answers are written to, unless that is detached.
     detached: Option<Queue>,
-    cuts_udp: bool,
+    segments_udp: bool,
 }
 
 /// Why there is no TAP device.
@@ -111,14 +111,14 @@ impl Tap {
             first => first?,
         };
         device::set_persistent(&first, true)?;
-        let cuts_udp = device::set_offloads(&first)?;
+        let segments_udp = device::set_offloads(&first)?;
         let further = || device::open(name, kind).map(Queue::new);
         let queues = iter::once(Ok(Queue::new(first))).chain(iter::repeat_with(further));
         let tap = Self {
             name: name.to_owned(),
             queues: queues.take(count).collect::<io::Result<_>>()?,
             detached: (count > 1).then(further).transpose()?,
-            cuts_udp,
+            segments_udp,
         };
         if let Some(queue) = &tap.detached {
             device::detach(&queue.file)?;
@@ -178,9 +178,9 @@ impl Tap {
         (&queue.file).write_vectored(&parts).map(drop)
     }
 
-    /// Whether the kernel cuts super-frames of UDP datagrams that are sent to it (since Linux 6.2).
-    pub fn cuts_udp(&self) -> bool {
-        self.cuts_udp
+    /// Whether the kernel segments super-frames of UDP datagrams that are sent to it (since Linux 6.2).
+    pub fn segments_udp(&self) -> bool {
+        self.segments_udp
     }
 }
 

@@ -1,5 +1,5 @@
-//! What each step of a frame's way through the router costs by itself: the decision, the seal, cutting a
-//! super-frame, merging frames, pieces. `cargo xtask bench` runs it.
+//! What each step of a frame's way through the router costs by itself: the decision, the seal, segmenting a
+//! super-frame, coalescing frames, fragments. `cargo xtask bench` runs it.
 //!
 //! The super-frame is what a container sends in bulk at weft's own MTU: 45 segments of TCP over IPv4.
 #![allow(
@@ -87,24 +87,24 @@ fn open_chacha(bencher: Bencher<'_, '_>, len: usize) {
 
 /// A super-frame, checksums left to the receiver's kernel, which is how it goes between two peers.
 #[divan::bench]
-fn cut_unfinished(bencher: Bencher<'_, '_>) {
-    cut(bencher, true);
+fn segment_unfinished(bencher: Bencher<'_, '_>) {
+    segment(bencher, true);
 }
 
 /// The same with every checksum made, as flooded frames have it.
 #[divan::bench]
-fn cut_with_checksums(bencher: Bencher<'_, '_>) {
-    cut(bencher, false);
+fn segment_with_checksums(bencher: Bencher<'_, '_>) {
+    segment(bencher, false);
 }
 
 #[divan::bench]
-fn merge_unfinished(bencher: Bencher<'_, '_>) {
-    merge(bencher, true);
+fn coalesce_unfinished(bencher: Bencher<'_, '_>) {
+    coalesce(bencher, true);
 }
 
 #[divan::bench]
-fn merge_with_checksums(bencher: Bencher<'_, '_>) {
-    merge(bencher, false);
+fn coalesce_with_checksums(bencher: Bencher<'_, '_>) {
+    coalesce(bencher, false);
 }
 
 /// A full frame in two pieces and whole again.
@@ -151,40 +151,40 @@ fn open(bencher: Bencher<'_, '_>, len: usize, suite: Suite) {
         .bench_local_refs(|datagram| receive.open(black_box(datagram)).unwrap().len());
 }
 
-fn cut(bencher: Bencher<'_, '_>, unfinished: bool) {
+fn segment(bencher: Bencher<'_, '_>, unfinished: bool) {
     let (header, frame) = super_frame();
     let mut out = vec![0; 2048];
     bencher
         .counter(BytesCount::new(frame.len()))
         .bench_local(|| {
-            let mut cut = Segmenter::new(header, black_box(&frame)).unwrap();
-            assert_eq!(unfinished && cut.leave_unfinished(), unfinished);
-            while let Some(len) = cut.next_len() {
-                cut.write_next(black_box(&mut out[..len]));
+            let mut segmenter = Segmenter::new(header, black_box(&frame)).unwrap();
+            assert_eq!(unfinished && segmenter.leave_unfinished(), unfinished);
+            while let Some(len) = segmenter.next_len() {
+                segmenter.write_next(black_box(&mut out[..len]));
             }
         });
 }
 
-fn merge(bencher: Bencher<'_, '_>, unfinished: bool) {
+fn coalesce(bencher: Bencher<'_, '_>, unfinished: bool) {
     let (header, frame) = super_frame();
-    let mut cut = Segmenter::new(header, &frame).unwrap();
+    let mut segmenter = Segmenter::new(header, &frame).unwrap();
     let unfinished =
-        (unfinished && cut.leave_unfinished()).then(|| checksum_place(&frame).unwrap());
+        (unfinished && segmenter.leave_unfinished()).then(|| checksum_place(&frame).unwrap());
     let mut frames = Vec::new();
-    while let Some(len) = cut.next_len() {
+    while let Some(len) = segmenter.next_len() {
         frames.push(vec![0; len]);
-        cut.write_next(frames.last_mut().unwrap());
+        segmenter.write_next(frames.last_mut().unwrap());
     }
-    let mut merge = Coalescer::new(true);
+    let mut coalescer = Coalescer::new(true);
     bencher
         .counter(BytesCount::new(frame.len()))
         .bench_local(|| {
-            let mut merged = 0;
+            let mut coalesced = 0;
             for frame in &frames {
-                merge.push(black_box(frame), unfinished, |m| merged += m.frames);
+                coalescer.push(black_box(frame), unfinished, |m| coalesced += m.frames);
             }
-            merge.flush(|m| merged += m.frames);
-            assert_eq!(merged, frames.len());
+            coalescer.flush(|m| coalesced += m.frames);
+            assert_eq!(coalesced, frames.len());
         });
 }
 

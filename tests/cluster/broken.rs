@@ -16,7 +16,7 @@ pub(crate) enum Broken {
     /// Frames flow before rings are compared.
     NoBarrier,
     /// Floods are not remembered.
-    NoSeen,
+    NoDuplicateFilter,
     /// What the allocator wants kept is not.
     ForgetfulDisk,
     /// Containers that lost their address go on speaking from it.
@@ -48,7 +48,7 @@ pub(crate) enum Broken {
 impl Broken {
     pub(crate) const ALL: [Self; 15] = [
         Self::NoBarrier,
-        Self::NoSeen,
+        Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
         Self::LoudConflicts,
         Self::StickyNames,
@@ -69,7 +69,7 @@ impl Broken {
         match self {
             Self::Nothing => "none",
             Self::NoBarrier => "barrier",
-            Self::NoSeen => "seen",
+            Self::NoDuplicateFilter => "seen",
             Self::ForgetfulDisk => "disk",
             Self::LoudConflicts => "silence",
             Self::StickyNames => "names",
@@ -92,7 +92,7 @@ impl Broken {
         match self {
             Self::Nothing => "every rule stands",
             Self::NoBarrier => "a connection carries frames only when both ends have the same ring",
-            Self::NoSeen => "a flood that was seen is not delivered and passed on again",
+            Self::NoDuplicateFilter => "a flood that was seen is not delivered and passed on again",
             Self::ForgetfulDisk => "an allocation is on the disk before anybody hears of it",
             Self::LoudConflicts => "a container that lost its address is silenced",
             Self::StickyNames => "a name that is withdrawn is forgotten",
@@ -116,7 +116,7 @@ impl Broken {
         match self {
             Self::Nothing => &[],
             Self::NoBarrier => &["is used by", "speak from"],
-            Self::NoSeen | Self::NoReplayWindow => &["delivered a frame twice"],
+            Self::NoDuplicateFilter | Self::NoReplayWindow => &["delivered a frame twice"],
             Self::ForgetfulDisk => &["has lost", "is used by", "may both use"],
             Self::LoudConflicts => &["speak from"],
             Self::StickyNames => &["has names"],
@@ -147,7 +147,7 @@ impl Broken {
             Self::ForgetfulElector => Rules::breaking(Rule::Votes),
             Self::Nothing
             | Self::NoBarrier
-            | Self::NoSeen
+            | Self::NoDuplicateFilter
             | Self::ForgetfulDisk
             | Self::LoudConflicts
             | Self::StickyNames

@@ -207,12 +207,12 @@ impl World {
                 accepts?;
                 let frame = Frame::new_checked(bytes).map_err(|_| DropReason::MalformedFrame)?;
                 let mut forgetful = DuplicateFilter::default();
-                let seen = match broken {
-                    Broken::NoSeen => &mut forgetful,
-                    _ => &mut up.seen,
+                let duplicates = match broken {
+                    Broken::NoDuplicateFilter => &mut forgetful,
+                    _ => &mut up.duplicates,
                 };
                 let view = up.forwarding.view(us);
-                match switch::decide_flood(&header, &frame, &view, seen, now) {
+                match switch::decide_flood(&header, &frame, &view, duplicates, now) {
                     Flooded::Drop(reason) => return Err(reason),
                     Flooded::Deliver => {}
                     Flooded::DeliverAndPassOn => {

@@ -23,7 +23,7 @@ use crate::clock::Clock;
 use crate::dataplane::{Forwarding, Receiver};
 use crate::model::domain;
 use crate::underlay::PORT;
-use crate::world::{Delivery, HOUSEKEEPING, World};
+use crate::world::{Delivery, MAINTENANCE_INTERVAL, World};
 
 /// What an operator would give on the command line.
 #[derive(Debug, Clone)]
@@ -82,7 +82,7 @@ pub(crate) struct Up {
     pub(crate) stale: bool,
     pub(crate) forwarding: Forwarding,
     pub(crate) receivers: BTreeMap<ReceiverIndex, Receiver>,
-    pub(crate) seen: DuplicateFilter,
+    pub(crate) duplicates: DuplicateFilter,
     pub(crate) numbers: FloodNumber,
 }
 
@@ -292,11 +292,11 @@ impl World {
             stale: true,
             forwarding,
             receivers: BTreeMap::new(),
-            seen: DuplicateFilter::default(),
+            duplicates: DuplicateFilter::default(),
             numbers: FloodNumber::starting_at(flood_start),
         });
         let run = self.peers[n].run;
-        self.later(HOUSEKEEPING, Delivery::Housekeeping(n, run));
+        self.later(MAINTENANCE_INTERVAL, Delivery::Maintenance(n, run));
         self.check_kept(n);
         self.work(n);
         self.name_again(n);

@@ -63,7 +63,7 @@ pub(crate) enum Delivery {
     DialFailed(End, String),
     Pipe(End),
     Datagram(usize, usize, Vec<u8>),
-    Housekeeping(usize, u64),
+    Maintenance(usize, u64),
     Start(usize),
 }
 
@@ -224,7 +224,7 @@ impl World {
                 bytes.hash(&mut self.trace);
                 self.datagram(from, to, bytes);
             }
-            Delivery::Housekeeping(n, run) => self.housekeeping(n, run),
+            Delivery::Maintenance(n, run) => self.maintain(n, run),
             Delivery::Start(n) => self.start(n),
         }
     }
@@ -250,11 +250,11 @@ impl World {
     }
 
     /// What a node does now and then.
-    fn housekeeping(&mut self, n: usize, run: u64) {
+    fn maintain(&mut self, n: usize, run: u64) {
         let now = self.clock(n);
         if let Some(up) = self.peers[n].running(run) {
             up.maintain(now);
-            self.later(HOUSEKEEPING, Delivery::Housekeeping(n, run));
+            self.later(MAINTENANCE_INTERVAL, Delivery::Maintenance(n, run));
             self.work(n);
         }
     }
@@ -426,7 +426,7 @@ impl World {
 }
 
 /// How often a node looks after what nobody waits for.
-pub(crate) const HOUSEKEEPING: Duration = Duration::from_secs(5);
+pub(crate) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A number of addresses, of a large pool no more than can be added up many times.
 pub(crate) fn countable(addresses: u128) -> u64 {

@@ -4,7 +4,7 @@
 //!
 //! One machine sends back whatever another sends to it; the other compares. What it sends is different every
 //! time, of every kind in turn, told by a seed. A super-frame may come back as one or as the frames it
-//! stands for, so both are cut before they are compared. Anything changed, doubled or out of order is an error;
+//! stands for, so both are segmented before they are compared. Anything changed, doubled or out of order is an error;
 //! what is lost is one too unless the test itself cuts the way.
 
 use std::collections::VecDeque;
@@ -188,11 +188,11 @@ fn read(tap: &Tap, frames: &mpsc::SyncSender<([u8; HEADER_LEN], Vec<u8>)>) -> io
 
 /// The frames a super-frame stands for; any other frame is one.
 fn pieces(header: [u8; HEADER_LEN], frame: &[u8]) -> Vec<Vec<u8>> {
-    let mut cut = Segmenter::new(VnetHeader::parse(&header), frame).unwrap();
+    let mut segmenter = Segmenter::new(VnetHeader::parse(&header), frame).unwrap();
     let mut frames = Vec::new();
-    while let Some(len) = cut.next_len() {
+    while let Some(len) = segmenter.next_len() {
         let mut frame = vec![0; len];
-        cut.write_next(&mut frame);
+        segmenter.write_next(&mut frame);
         frames.push(frame);
     }
     frames

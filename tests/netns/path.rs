@@ -183,7 +183,7 @@ E";
     }
 }
 
-/// A lab whose hosts send no packet that is longer than their link, as real ones do: cut by the kernel on
+/// A lab whose hosts send no packet that is longer than their link, as real ones do: segmented by the kernel on
 /// the far side of the rule that drops, none would be.
 fn narrow_lab(name: &str) -> Lab {
     let lab = Lab::up(name, 2, 1, &[]);

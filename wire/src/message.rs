@@ -17,7 +17,7 @@
 //! looks like to whom. Frames are borrowed: parsing copies and allocates nothing.
 //!
 //! A super-frame is a TCP segment of up to 64 KiB with an unfinished checksum, as a kernel hands it to a network card that
-//! cuts it; `size` is the payload of each frame that it stands for. Only peers that say so in the handshake take it.
+//! segments it; `size` is the payload of each frame that it stands for. Only peers that say so in the handshake take it.
 //!
 //! Fragments are one neighbour's affair with the next: the pieces of one number, one after another, are
 //! a unicast or flood message that did not fit the path between the two.

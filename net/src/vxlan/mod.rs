@@ -212,7 +212,7 @@ fn is_as(link: &LinkMessage, config: &VxlanConfig) -> bool {
     })
 }
 
-/// Super-frames go through whole; what leaves the host is cut to the container's MTU.
+/// Super-frames go through whole; what leaves the host is segmented to fit the container's MTU.
 const MTU: u32 = 65_535;
 const TTL: u8 = 64;
 /// `NUD_PERMANENT | NUD_NOARP` in linux/neighbour.h; the kernel takes neither alone for what it is.

@@ -173,24 +173,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn seen_is_what_a_plain_list_says(start: u32, steps in prop::collection::vec(step(), 0..200)) {
+        fn the_filter_agrees_with_a_plain_list(start: u32, steps in prop::collection::vec(step(), 0..200)) {
             let now = crate::clock::start();
-            let mut seen = DuplicateFilter::default();
+            let mut filter = DuplicateFilter::default();
             let mut list = List::default();
             let mut at = start;
             for step in steps {
                 at = at.wrapping_add_signed(step);
-                prop_assert_eq!(seen.first_time(peer(1), at, now), list.first_time(at), "number {}", at);
+                prop_assert_eq!(filter.first_time(peer(1), at, now), list.first_time(at), "number {}", at);
             }
         }
 
         #[test]
         fn within_one_run_no_frame_is_new_twice(start: u32, offsets in prop::collection::vec(0..20_000_u32, 0..300)) {
             let now = crate::clock::start();
-            let mut seen = DuplicateFilter::default();
+            let mut filter = DuplicateFilter::default();
             let mut new = BTreeSet::new();
             for number in offsets.into_iter().map(|o| start.wrapping_add(o)) {
-                if seen.first_time(peer(1), number, now) {
+                if filter.first_time(peer(1), number, now) {
                     prop_assert!(new.insert(number));
                 }
             }
@@ -200,30 +200,30 @@ mod tests {
     #[test]
     fn each_origin_counts_for_itself() {
         let now = crate::clock::start();
-        let mut seen = DuplicateFilter::default();
-        assert!(seen.first_time(peer(1), 7, now));
-        assert!(seen.first_time(peer(2), 7, now));
-        assert!(!seen.first_time(peer(1), 7, now));
-        assert!(!seen.first_time(peer(2), 7, now));
+        let mut filter = DuplicateFilter::default();
+        assert!(filter.first_time(peer(1), 7, now));
+        assert!(filter.first_time(peer(2), 7, now));
+        assert!(!filter.first_time(peer(1), 7, now));
+        assert!(!filter.first_time(peer(2), 7, now));
     }
 
     #[test]
     fn late_frames_are_new_while_the_window_knows_them() {
         let now = crate::clock::start();
-        let mut seen = DuplicateFilter::default();
-        assert!(seen.first_time(peer(1), 10_000, now));
-        assert!(seen.first_time(peer(1), 10_000 - (WINDOW - 1), now));
-        assert!(!seen.first_time(peer(1), 10_000 - (WINDOW - 1), now));
-        assert!(!seen.first_time(peer(1), 10_000 - WINDOW, now));
+        let mut filter = DuplicateFilter::default();
+        assert!(filter.first_time(peer(1), 10_000, now));
+        assert!(filter.first_time(peer(1), 10_000 - (WINDOW - 1), now));
+        assert!(!filter.first_time(peer(1), 10_000 - (WINDOW - 1), now));
+        assert!(!filter.first_time(peer(1), 10_000 - WINDOW, now));
     }
 
     #[test]
     fn numbers_go_around() {
         let now = crate::clock::start();
-        let mut seen = DuplicateFilter::default();
+        let mut filter = DuplicateFilter::default();
         for number in [u32::MAX - 1, 0, u32::MAX] {
-            assert!(seen.first_time(peer(1), number, now));
-            assert!(!seen.first_time(peer(1), number, now));
+            assert!(filter.first_time(peer(1), number, now));
+            assert!(!filter.first_time(peer(1), number, now));
         }
     }
 
@@ -231,12 +231,12 @@ mod tests {
     fn an_origin_that_starts_anew_is_heard_at_once() {
         let now = crate::clock::start();
         for far in [MAX_STEP + 1, 1 << 31, u32::MAX - MAX_STEP] {
-            let mut seen = DuplicateFilter::default();
-            assert!(seen.first_time(peer(1), 5, now));
+            let mut filter = DuplicateFilter::default();
+            assert!(filter.first_time(peer(1), 5, now));
             let number = far.wrapping_add(5);
-            assert!(seen.first_time(peer(1), number, now));
-            assert!(!seen.first_time(peer(1), number, now));
-            assert!(seen.first_time(peer(1), number.wrapping_add(1), now));
+            assert!(filter.first_time(peer(1), number, now));
+            assert!(!filter.first_time(peer(1), number, now));
+            assert!(filter.first_time(peer(1), number.wrapping_add(1), now));
         }
     }
 
@@ -244,18 +244,18 @@ mod tests {
     fn an_origin_that_starts_anew_a_little_behind_is_heard_when_there_can_be_no_copies() {
         let now = crate::clock::start();
         for behind in [0, 1, WINDOW + 10, MAX_STEP] {
-            let mut seen = DuplicateFilter::default();
-            assert!(seen.first_time(peer(1), 100_000, now));
+            let mut filter = DuplicateFilter::default();
+            assert!(filter.first_time(peer(1), 100_000, now));
             let mut number = 100_000 - behind;
             let mut later = now + Duration::from_millis(500);
             while later < now + DUPLICATE_LIFETIME {
-                let is_new = seen.first_time(peer(1), number, later);
+                let is_new = filter.first_time(peer(1), number, later);
                 assert!(behind < WINDOW || !is_new, "{behind}");
                 (number, later) = (number + 1, later + Duration::from_secs(1));
             }
             for _ in 0..10 {
-                assert!(seen.first_time(peer(1), number, later), "{behind}");
-                assert!(!seen.first_time(peer(1), number, later), "{behind}");
+                assert!(filter.first_time(peer(1), number, later), "{behind}");
+                assert!(!filter.first_time(peer(1), number, later), "{behind}");
                 (number, later) = (number + 1, later + Duration::from_secs(1));
             }
         }
@@ -264,15 +264,15 @@ mod tests {
     #[test]
     fn the_origin_heard_least_recently_is_forgotten() {
         let now = crate::clock::start();
-        let mut seen = DuplicateFilter::default();
+        let mut filter = DuplicateFilter::default();
         for n in 0..MAX_ORIGINS {
-            assert!(seen.first_time(peer(n), 1, now));
+            assert!(filter.first_time(peer(n), 1, now));
         }
-        assert!(!seen.first_time(peer(0), 1, now));
-        assert!(seen.first_time(peer(MAX_ORIGINS), 1, now));
-        assert!(!seen.first_time(peer(0), 1, now), "heard a moment ago");
-        assert!(seen.first_time(peer(1), 1, now), "made room");
-        assert_eq!(seen.origins.len(), MAX_ORIGINS);
+        assert!(!filter.first_time(peer(0), 1, now));
+        assert!(filter.first_time(peer(MAX_ORIGINS), 1, now));
+        assert!(!filter.first_time(peer(0), 1, now), "heard a moment ago");
+        assert!(filter.first_time(peer(1), 1, now), "made room");
+        assert_eq!(filter.origins.len(), MAX_ORIGINS);
     }
 
     #[test]

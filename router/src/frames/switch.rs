@@ -93,13 +93,13 @@ pub fn decide_unicast(header: &UnicastHeader, frame: &Frame<'_>, view: &View<'_>
     }
 }
 
-/// Decides on a flooded frame that came with this header. Its number counts as seen after that,
+/// Decides on a flooded frame that came with this header. The duplicate filter has its number after that,
 /// unless the frame is one that may not cross.
 pub fn decide_flood(
     header: &FloodHeader,
     frame: &Frame<'_>,
     view: &View<'_>,
-    seen: &mut DuplicateFilter,
+    duplicates: &mut DuplicateFilter,
     now: Instant,
 ) -> Flooded {
     if header.origin == view.us {
@@ -108,7 +108,7 @@ pub fn decide_flood(
     if let Err(reason) = may_cross(frame, view) {
         return Flooded::Drop(reason);
     }
-    if !seen.first_time(header.origin, header.number, now) {
+    if !duplicates.first_time(header.origin, header.number, now) {
         Flooded::Drop(DropReason::DuplicateFlood)
     } else if header.hops == 0 {
         Flooded::Deliver
@@ -226,19 +226,25 @@ mod tests {
 
     #[test]
     fn a_flood_is_delivered_and_passed_on_once() {
-        let mut seen = DuplicateFilter::default();
-        assert_eq!(flood(THEM, 1, 3, &mut seen), Flooded::DeliverAndPassOn);
+        let mut duplicates = DuplicateFilter::default();
+        assert_eq!(
+            flood(THEM, 1, 3, &mut duplicates),
+            Flooded::DeliverAndPassOn
+        );
         let again = Flooded::Drop(DropReason::DuplicateFlood);
-        assert_eq!(flood(THEM, 1, 9, &mut seen), again);
-        assert_eq!(flood(OTHER, 1, 3, &mut seen), Flooded::DeliverAndPassOn);
+        assert_eq!(flood(THEM, 1, 9, &mut duplicates), again);
+        assert_eq!(
+            flood(OTHER, 1, 3, &mut duplicates),
+            Flooded::DeliverAndPassOn
+        );
     }
 
     #[test]
     fn a_flood_without_hops_left_ends_here() {
-        let mut seen = DuplicateFilter::default();
-        assert_eq!(flood(THEM, 1, 0, &mut seen), Flooded::Deliver);
+        let mut duplicates = DuplicateFilter::default();
+        assert_eq!(flood(THEM, 1, 0, &mut duplicates), Flooded::Deliver);
         let again = Flooded::Drop(DropReason::DuplicateFlood);
-        assert_eq!(flood(THEM, 1, 3, &mut seen), again);
+        assert_eq!(flood(THEM, 1, 3, &mut duplicates), again);
     }
 
     #[test]
@@ -323,7 +329,7 @@ mod tests {
         decide_unicast(&header, &Ether::to(LOCAL).view(), &view(&macs()))
     }
 
-    fn flood(origin: PeerName, number: u32, hops: u8, seen: &mut DuplicateFilter) -> Flooded {
+    fn flood(origin: PeerName, number: u32, hops: u8, duplicates: &mut DuplicateFilter) -> Flooded {
         let header = FloodHeader {
             hops,
             network: NET,
@@ -335,7 +341,7 @@ mod tests {
             &header,
             &frame.view(),
             &view(&macs()),
-            seen,
+            duplicates,
             crate::clock::start(),
         )
     }
@@ -364,10 +370,16 @@ mod tests {
             origin: THEM,
             number: 1,
         };
-        let mut seen = DuplicateFilter::default();
-        let flooded = decide_flood(&header, &frame, &view, &mut seen, crate::clock::start());
+        let mut duplicates = DuplicateFilter::default();
+        let flooded = decide_flood(
+            &header,
+            &frame,
+            &view,
+            &mut duplicates,
+            crate::clock::start(),
+        );
         assert_eq!(flooded, Flooded::Drop(reason));
-        assert!(seen.first_time(THEM, 1, crate::clock::start()));
+        assert!(duplicates.first_time(THEM, 1, crate::clock::start()));
     }
 
     struct Ether(Vec<u8>);

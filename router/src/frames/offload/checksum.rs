@@ -1,7 +1,7 @@
 //! The internet checksum (RFC 1071): a sum of 16-bit words in ones' complement.
 //!
 //! Sums are kept wide and in the byte order of the machine, which ones' complement allows, and folded at
-//! the end. Summing is most of what cutting and merging cost, so it is written for the compiler to make
+//! the end. Summing is most of what segmenting and coalescing cost, so it is written for the compiler to make
 //! vector instructions of it.
 
 /// A sum under way. Parts that are added must begin at an even place of what is summed.

@@ -4,23 +4,23 @@
 //! that frames come out in the order they went in. When nothing more is to come for now, the caller
 //! flushes.
 //!
-//! What may be merged is what is whole, valid and says nothing of its own (`flow::mergeable`), and continues
+//! What may be coalesced is what is whole, valid and says nothing of its own (`flow::coalescible`), and continues
 //! the run in every field. Checksums are verified before they are dropped: what was sent broken is delivered
 //! broken. Those that came unfinished are left to the kernel.
 
 use super::flow::{
     DONT_FRAGMENT, Layout, PSH, Protocol, TCP_CHECKSUM, TCP_FLAGS, UDP_CHECKSUM, Version,
-    finish_network, mergeable, pair, pseudo_header, put, quad,
+    coalescible, finish_network, pair, pseudo_header, put, quad,
 };
 use super::{Kind, Partial, Segments, VnetHeader};
 
-/// Merges frames; its one buffer is allocated once.
+/// Coalesces frames; its one buffer is allocated once.
 #[derive(Debug)]
 pub struct Coalescer {
     /// The run's frame, or super-frame in the making; `len` bytes of it.
     buffer: Box<[u8]>,
     run: Option<Run>,
-    /// Whether UDP is merged too.
+    /// Whether UDP is coalesced too.
     udp: bool,
 }
 
@@ -35,7 +35,7 @@ pub struct Coalesced<'a> {
     pub frames: usize,
 }
 
-/// The frames merged so far. Invariant: all but the last have `size` bytes of payload.
+/// The frames coalesced so far. Invariant: all but the last have `size` bytes of payload.
 #[derive(Debug)]
 struct Run {
     layout: Layout,
@@ -59,7 +59,7 @@ enum Next {
 }
 
 impl Coalescer {
-    /// Nothing yet. `udp` says whether the kernel cuts UDP super-frames.
+    /// Nothing yet. `udp` says whether the kernel segments UDP super-frames.
     pub fn new(udp: bool) -> Self {
         Self {
             buffer: vec![0; MAX].into(),
@@ -84,7 +84,7 @@ impl Coalescer {
             frame,
             frames: 1,
         };
-        let layout = mergeable(frame, unfinished.is_some());
+        let layout = coalescible(frame, unfinished.is_some());
         let Some(layout) = layout.filter(|l| self.udp || l.protocol == Protocol::Tcp) else {
             self.flush(&mut sink);
             return sink(single);
@@ -152,7 +152,7 @@ impl Run {
         })
     }
 
-    /// Whether a mergeable frame goes on where the run ends, and is like it in all else.
+    /// Whether a coalescible frame goes on where the run ends, and is like it in all else.
     fn is_continued_by(&self, run: &[u8], frame: &[u8], layout: &Layout) -> bool {
         let size = frame.len().saturating_sub(layout.payload);
         let most = match layout.protocol {
@@ -178,7 +178,7 @@ impl Run {
             && same(transport, transport + 4)
             && match layout.protocol {
                 Protocol::Udp => true,
-                // All but the sequence number, the flags and the checksum; the flags of mergeable
+                // All but the sequence number, the flags and the checksum; the flags of coalescible
                 // frames differ in PSH at the most.
                 Protocol::Tcp => {
                     quad(frame, transport + 4) == Some(self.sequence)
@@ -189,7 +189,7 @@ impl Run {
             }
     }
 
-    /// Whether the identification goes on as cutting would count it: by one. For packets that may not
+    /// Whether the identification goes on as segmentation would count it: by one. For packets that may not
     /// be fragmented it means nothing (RFC 6864), and some senders leave it as it is.
     fn counts_on(&self, run: &[u8], frame: &[u8]) -> bool {
         let network = self.layout.network;

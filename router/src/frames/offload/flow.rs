@@ -1,4 +1,4 @@
-//! Where the headers of a frame are, and whether it is one that may be merged with others.
+//! Where the headers of a frame are, and whether it is one that may be coalesced with others.
 
 use super::Partial;
 use super::checksum::Sum;
@@ -72,7 +72,7 @@ pub fn checksum_place(frame: &[u8]) -> Option<Partial> {
 /// The layout of a frame that may be part of a super-frame: whole and valid in every length and
 /// checksum (but for the one that may be `unfinished`), nothing in it but what all frames of a run share or
 /// count. `None` for any other.
-pub(super) fn mergeable(frame: &[u8], unfinished: bool) -> Option<Layout> {
+pub(super) fn coalescible(frame: &[u8], unfinished: bool) -> Option<Layout> {
     let (network, version) = network(frame)?;
     let packet = frame.get(network..)?;
     let (protocol, transport) = match version {

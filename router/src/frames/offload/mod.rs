@@ -12,7 +12,7 @@
 //! they are, so summing them up here and again there would only cost time.
 //!
 //! Invariants: what [`Segmenter`] makes of a super-frame are the frames the kernel itself would have made;
-//! what [`Coalescer`] puts together, cut again, are the very frames that were put together (but for the
+//! segmenting what [`Coalescer`] puts together gives the very frames that went in (but for the
 //! identification of packets that may not be fragmented, which means nothing). Nothing here allocates
 //! per frame, reads a clock or panics, whatever the bytes.
 
@@ -39,7 +39,7 @@ pub use super_frame::{payload_size, super_frame_header};
 pub struct VnetHeader {
     /// The checksum is yet to be made; where, if so.
     pub checksum: Option<Partial>,
-    /// What the frame is to be cut into, if it is a super-frame.
+    /// How the frame is to be segmented, if it is a super-frame.
     pub segments: Option<Segments>,
 }
 
@@ -52,7 +52,7 @@ pub struct Partial {
     pub offset: u16,
 }
 
-/// How a super-frame is cut.
+/// How a super-frame is segmented.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Segments {
     /// What it carries.
@@ -154,11 +154,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_header_is_read_back(start: u16, offset: u16, headers: u16, size: u16, with: bool, cut: bool) {
+        fn a_header_is_read_back(start: u16, offset: u16, headers: u16, size: u16, with: bool, is_super_frame: bool) {
             for kind in [Kind::Tcp4, Kind::Tcp6, Kind::Udp] {
                 let header = VnetHeader {
                     checksum: with.then_some(Partial { start, offset }),
-                    segments: cut.then_some(Segments { kind, headers, size }),
+                    segments: is_super_frame.then_some(Segments { kind, headers, size }),
                 };
                 prop_assert_eq!(VnetHeader::parse(&header.emit()), header);
             }

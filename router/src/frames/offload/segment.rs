@@ -125,9 +125,9 @@ impl<'a> Segmenter<'a> {
         self.frames
     }
 
-    /// Has no frame longer than `longest` bytes, if they can be cut smaller: those of TCP can, whose
-    /// segments are nobody's affair but the network's. What is as short, is not to be cut, or would become
-    /// too many, stays as it is. To be called before the first frame is written.
+    /// Limits the frames to `longest` bytes if their size is ours to choose, as it is with TCP. Nothing changes
+    /// if they are short enough, if this is no super-frame, or if there would be too many of them. To be called
+    /// before the first frame is written.
     pub fn fit(&mut self, longest: usize) {
         if let Work::Segments(plan) = &mut self.work
             && plan.payload + plan.size > longest
@@ -307,51 +307,51 @@ mod tests {
         all_of(Segmenter::new(header, frame).unwrap())
     }
 
-    fn all_of(mut cut: Segmenter<'_>) -> Vec<Vec<u8>> {
+    fn all_of(mut segmenter: Segmenter<'_>) -> Vec<Vec<u8>> {
         let mut frames = Vec::new();
-        while let Some(len) = cut.next_len() {
+        while let Some(len) = segmenter.next_len() {
             let mut out = vec![0xee; len];
-            cut.write_next(&mut out);
+            segmenter.write_next(&mut out);
             frames.push(out);
         }
-        assert_eq!(frames.len(), cut.frames());
+        assert_eq!(frames.len(), segmenter.frames());
         frames
     }
 
     proptest! {
         #[test]
-        fn a_super_frame_is_cut_into_the_frames_it_stands_for(packet in testing::packet(1..20_000), size in 48_u16..3000) {
+        fn a_super_frame_is_segmented_into_the_frames_it_stands_for(packet in testing::packet(1..20_000), size in 48_u16..3000) {
             let (header, frame) = packet.left_undone(size);
-            let cut = frames(header, &frame);
-            prop_assert!(cut == naive_segments(&packet, size.into()));
-            for frame in &cut {
+            let made = frames(header, &frame);
+            prop_assert!(made == naive_segments(&packet, size.into()));
+            for frame in &made {
                 prop_assert!(testing::is_valid(frame));
             }
         }
 
         #[test]
-        fn frames_of_tcp_are_cut_as_small_as_the_path_needs_and_no_others(packet in testing::packet(1..20_000), size in 48_u16..3000, longest in 40_usize..2000) {
+        fn frames_of_tcp_are_made_as_small_as_the_path_needs_and_no_others(packet in testing::packet(1..20_000), size in 48_u16..3000, longest in 40_usize..2000) {
             let (header, frame) = packet.left_undone(size);
-            let mut cut = Segmenter::new(header, &frame).unwrap();
-            let headers = match cut.work {
+            let mut segmenter = Segmenter::new(header, &frame).unwrap();
+            let headers = match segmenter.work {
                 Work::Segments(plan) => plan.payload,
                 Work::Nothing | Work::Checksum(..) => unreachable!("it is a super-frame"),
             };
             let is_tcp = header.segments.unwrap().kind != Kind::Udp;
-            cut.fit(longest);
+            segmenter.fit(longest);
             let size = match usize::from(size).min(longest.saturating_sub(headers)) {
                 smaller @ 1.. if is_tcp && packet.payload.len().div_ceil(smaller) <= MAX_FRAMES => smaller,
                 _ => usize::from(size),
             };
-            prop_assert!(all_of(cut) == naive_segments(&packet, size));
+            prop_assert!(all_of(segmenter) == naive_segments(&packet, size));
         }
 
         #[test]
         fn a_checksum_left_undone_is_made(packet in testing::packet(0..2000)) {
             let (header, frame) = packet.left_undone(0);
-            let cut = frames(VnetHeader { segments: None, ..header }, &frame);
-            prop_assert_eq!(cut.len(), 1);
-            prop_assert!(testing::is_valid(&cut[0]));
+            let made = frames(VnetHeader { segments: None, ..header }, &frame);
+            prop_assert_eq!(made.len(), 1);
+            prop_assert!(testing::is_valid(&made[0]));
         }
 
         #[test]
@@ -360,12 +360,12 @@ mod tests {
             let single = VnetHeader { segments: None, ..header };
             for header in [header, single] {
                 let finished = frames(header, &frame);
-                let mut cut = Segmenter::new(header, &frame).unwrap();
-                prop_assert!(cut.leave_unfinished());
+                let mut segmenter = Segmenter::new(header, &frame).unwrap();
+                prop_assert!(segmenter.leave_unfinished());
                 let mut frames = finished.iter();
-                while let Some(len) = cut.next_len() {
+                while let Some(len) = segmenter.next_len() {
                     let mut out = vec![0xee; len];
-                    cut.write_next(&mut out);
+                    segmenter.write_next(&mut out);
                     let at = checksum_place(&out).unwrap();
                     prop_assert_eq!(Some(at), header.checksum);
                     let start = usize::from(at.start);
@@ -427,10 +427,10 @@ mod tests {
     fn a_packet_of_a_container_does_not_become_thousands() {
         let packet = Packet::tcp(60_000);
         let (header, frame) = packet.left_undone(36);
-        let mut cut = Segmenter::new(header, &frame).unwrap();
-        assert_eq!(cut.frames(), 1667);
-        cut.fit(14 + 20 + 32 + 10);
-        assert_eq!(cut.frames(), 1667);
+        let mut segmenter = Segmenter::new(header, &frame).unwrap();
+        assert_eq!(segmenter.frames(), 1667);
+        segmenter.fit(14 + 20 + 32 + 10);
+        assert_eq!(segmenter.frames(), 1667);
         let (header, frame) = packet.left_undone(8);
         let refused = Segmenter::new(header, &frame).unwrap_err();
         assert_eq!(refused, SegmentError::TooMany);

@@ -1,4 +1,4 @@
-//! Super-frames that go to another host as they are, to be cut by the kernel there.
+//! Super-frames that go to another host as they are, to be segmented by the kernel there.
 //!
 //! Only those of TCP, since a lost one costs all its frames, and TCP sends these again.
 
@@ -37,12 +37,12 @@ pub fn super_frame_header(frame: &[u8], size: u16) -> Option<VnetHeader> {
             size,
         }),
     };
-    // Its lengths are right if it can be cut.
-    let cut = Segmenter::new(header, frame).ok()?;
-    (cut.frames() <= MAX_FRAMES).then_some(header)
+    // Its lengths are right if it can be segmented.
+    let segmenter = Segmenter::new(header, frame).ok()?;
+    (segmenter.frames() <= MAX_FRAMES).then_some(header)
 }
 
-/// The most frames that one stands for: a relay cuts it, and must not be kept busy by a single packet. Payloads of 512
+/// The most frames that one stands for: a relay segments it, and must not be kept busy by a single packet. Payloads of 512
 /// bytes are allowed, the least that TCP uses on ordinary networks.
 const MAX_FRAMES: usize = 128;
 

@@ -78,7 +78,7 @@ impl Packet {
         frame
     }
 
-    /// The frame as the kernel hands it over, to be cut into frames of `size` bytes of payload.
+    /// The frame as the kernel hands it over, to be segmented into frames of `size` bytes of payload.
     pub(super) fn left_undone(&self, size: u16) -> (VnetHeader, Vec<u8>) {
         let (mut frame, pseudo) = self.without_checksum();
         let at = self.transport() + self.field();
