@@ -20,7 +20,7 @@ use weft_api::report::{ConnectionState, Ipam, Known, Overlay, Reach};
 use crate::resolver::Outcome;
 use weft_dataplane::Counters;
 
-/// How often frames to some peer began to be carried by somebody else.
+/// How often frames to some peer changed their datapath.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Changes {
     pub(crate) to_kernel: u64,
@@ -43,8 +43,8 @@ pub(crate) struct Counts<'a> {
     pub(crate) gossip: weft_gossip::Counters,
     /// Peers and words of theirs that there was no room for, by which bound.
     pub(crate) left_out: [(&'static str, u64); 3],
-    /// How often frames to a peer began to be carried by somebody else.
-    pub(crate) carriers: Changes,
+    /// How often frames to a peer changed their datapath.
+    pub(crate) datapath_changes: Changes,
     /// Whether `/ready` says so.
     pub(crate) is_ready: bool,
     /// How DNS queries ended; none without a resolver.
@@ -80,7 +80,7 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>) -> String {
         ConstGauge::new(counts.longest_turn.as_secs_f64()),
     );
     gossip(&mut registry, &counts.gossip, counts.left_out);
-    fastdp(&mut registry, report, counts.carriers);
+    fastdp(&mut registry, report, counts.datapath_changes);
     data_path(&mut registry, counts.data);
     services(&mut registry, report);
     let queries = counts

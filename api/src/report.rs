@@ -274,11 +274,11 @@ pub struct Link {
     pub peer: PeerName,
     /// Its name for people.
     pub nickname: String,
-    /// Its address as the teller sees it.
+    /// Its address as the reporting peer sees it.
     pub address: String,
-    /// Whether the teller dialled.
+    /// Whether the reporting peer dialled.
     pub outbound: bool,
-    /// Whether the teller holds it for established.
+    /// Whether the reporting peer considers it established.
     pub established: bool,
 }
 
@@ -326,7 +326,7 @@ weft_wire::labelled! {
     pub enum Known {
         /// A container with it was attached there.
         Registered = "registered",
-        /// That peer says that it has seen it at home.
+        /// That peer says that it has seen it locally.
         Told = "told",
         /// We have seen frames from there.
         #[default]

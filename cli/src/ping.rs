@@ -231,7 +231,7 @@ fn way(report: &Report, peer: PeerName, host: &str, reach: Reach) -> anyhow::Res
 }
 
 fn describe(link: &Connection) -> String {
-    let carrier = match link.overlay {
+    let datapath = match link.overlay {
         Some(Overlay::Fastdp) => "by the kernel (fastdp)",
         Some(Overlay::Udp) | None => "encrypted",
     };
@@ -240,7 +240,7 @@ fn describe(link: &Connection) -> String {
         .mtu
         .map(|mtu| format!(", frames up to {mtu} bytes unsplit"));
     format!(
-        "{carrier}{}{}",
+        "{datapath}{}{}",
         rtt.unwrap_or_default(),
         mtu.unwrap_or_default()
     )

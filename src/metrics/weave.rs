@@ -68,7 +68,7 @@ pub(super) fn registry(report: &Report, terminations: u64) -> Registry {
 fn connections(registry: &mut Registry, report: &Report) {
     let mut counts = BTreeMap::new();
     for connection in &report.router.connections {
-        let carrier = match connection.overlay {
+        let datapath = match connection.overlay {
             Some(Overlay::Fastdp) => "fastdp",
             Some(Overlay::Udp) => "sleeve",
             None => "unknown",
@@ -76,16 +76,16 @@ fn connections(registry: &mut Registry, report: &Report) {
         let sealed = connection.encrypted.is_some();
         // Both values are always there, so that a sum over one of them is zero and not nothing.
         for encryption in [true, false] {
-            let key = (connection.state, carrier, encryption);
+            let key = (connection.state, datapath, encryption);
             *counts.entry(key).or_insert(0) += usize::from(sealed == encryption);
         }
     }
     let family = Family::<Labels, Gauge>::default();
-    for ((state, carrier, encryption), count) in counts {
+    for ((state, datapath, encryption), count) in counts {
         let encryption = if encryption { "yes" } else { "" };
         let labels = vec![
             ("state", state.to_string()),
-            ("type", carrier.to_owned()),
+            ("type", datapath.to_owned()),
             ("encryption", encryption.to_owned()),
         ];
         family.get_or_create(&labels).set(number(count));

@@ -61,7 +61,7 @@ impl Node {
             longest_turn: self.turns.longest(),
             gossip: self.peer.gossip_counters(),
             left_out: self.peer.left_out(),
-            carriers: self.datapaths.changes,
+            datapath_changes: self.datapaths.changes,
             is_ready: self.not_ready().is_none(),
             queries: resolver.map(|r| r.counters().collect()).unwrap_or_default(),
         };

@@ -33,15 +33,19 @@ fn a_mesh_that_grows_thins_out_and_one_that_shrinks_is_full_again() {
     };
     add(&mut world, 0, 13);
     world.settle();
-    assert!(graph(&world).values().all(|beside| beside.len() == 12));
+    assert!(
+        graph(&world)
+            .values()
+            .all(|neighbours| neighbours.len() == 12)
+    );
 
     add(&mut world, 13, 26);
-    // Five circles would be enough, of which four leave room for others; what was told stays. It takes half a
-    // minute with most seeds, up to four with one in ten.
+    // Five rings would be enough, but four leave slots for other connections; those to targets stay. It takes
+    // half a minute with most seeds, up to four with one in ten.
     let most = |world: &World| {
         let graph = graph(world).into_iter();
         let found = graph.filter(|(name, _)| *name != world.peers[0].name);
-        found.map(|(_, beside)| beside.len()).max().unwrap()
+        found.map(|(_, neighbours)| neighbours.len()).max().unwrap()
     };
     let began = world.now;
     while most(&world) > 2 * 4 + 1 {
@@ -57,7 +61,11 @@ fn a_mesh_that_grows_thins_out_and_one_that_shrinks_is_full_again() {
         world.stop(n);
     }
     // Who was refused by a peer that was full asks again after minutes.
-    let is_full = |world: &World| graph(world).values().all(|beside| beside.len() == 5);
+    let is_full = |world: &World| {
+        graph(world)
+            .values()
+            .all(|neighbours| neighbours.len() == 5)
+    };
     let began = world.now;
     while !is_full(&world) {
         world.run_secs(1);
@@ -97,7 +105,7 @@ fn peers_whose_containers_talk_get_a_connection_until_they_fall_silent() {
 }
 
 #[test]
-fn peers_that_cannot_connect_to_those_beside_them_are_connected_with_others() {
+fn peers_that_cannot_connect_to_their_ring_neighbours_are_connected_with_others() {
     let mut world = World::new(24);
     world.net.weather.delay_ms = 20;
     for n in 0..20 {
@@ -111,7 +119,7 @@ fn peers_that_cannot_connect_to_those_beside_them_are_connected_with_others() {
     }
     world.settle();
     let graph = graph(&world);
-    assert!(graph.values().all(|beside| beside.len() <= 9));
+    assert!(graph.values().all(|neighbours| neighbours.len() <= 9));
     for lost in &world.peers[..4] {
         let rest: BTreeMap<_, _> = graph.iter().filter(|(n, _)| **n != lost.name).collect();
         assert_eq!(reached(&rest).len(), 19, "without {}", lost.name);

@@ -16,7 +16,7 @@ use super::traffic::link_local;
 const STRANGER: &str = "02:00:00:00:12:34";
 
 #[test]
-fn frames_to_a_known_container_reach_it_alone_and_its_arp_is_answered_at_home() {
+fn frames_to_a_known_container_reach_it_alone_and_its_arp_is_answered_locally() {
     if !possible() {
         return;
     }
@@ -54,7 +54,7 @@ fn frames_to_a_known_container_reach_it_alone_and_its_arp_is_answered_at_home() 
             _ => assert_eq!(between, 0, "{place} saw frames of two others"),
         }
         match place {
-            // The bridge itself shows a broadcast to all at home.
+            // The bridge itself shows a broadcast to all local containers.
             "c2" => {}
             _ => assert_eq!(
                 questions.count(),
@@ -90,7 +90,7 @@ fn arp_crosses_to_the_owner_where_answers_are_switched_off() {
 }
 
 #[test]
-fn neighbour_solicitations_for_a_registered_address_are_answered_at_home() {
+fn neighbour_solicitations_for_a_registered_address_are_answered_locally() {
     if !possible() {
         return;
     }

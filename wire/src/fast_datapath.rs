@@ -157,7 +157,7 @@ mod tests {
 
     use super::*;
 
-    const BEAT: VxlanProbe = VxlanProbe {
+    const SAMPLE: VxlanProbe = VxlanProbe {
         sender: PeerName::from_bytes([2, 0, 0, 0, 0, 1]),
         number: 7,
         len: 1390,
@@ -165,20 +165,20 @@ mod tests {
     const RECEIVER: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 2]);
 
     #[test]
-    fn a_beat_is_as_long_as_it_says_and_is_read_back() {
+    fn a_probe_is_as_long_as_it_says_and_is_read_back() {
         assert_eq!(VxlanProbe::len_for(1376), 1390);
-        let frame = BEAT.emit(RECEIVER, [9; TAG_LEN]);
+        let frame = SAMPLE.emit(RECEIVER, [9; TAG_LEN]);
         assert_eq!(frame.len(), 1390);
         assert_eq!(frame[..6], [2, 0, 0, 0, 0, 2]);
         assert_eq!(frame[12..14], [0x88, 0xb5]);
-        assert_eq!(VxlanProbe::parse(&frame), Ok((BEAT, [9; TAG_LEN])));
+        assert_eq!(VxlanProbe::parse(&frame), Ok((SAMPLE, [9; TAG_LEN])));
     }
 
     #[test]
-    fn a_beat_that_was_cut_or_padded_on_its_way_is_another_one() {
-        let frame = BEAT.emit(RECEIVER, [9; TAG_LEN]);
+    fn a_probe_that_was_cut_or_padded_on_its_way_is_another_one() {
+        let frame = SAMPLE.emit(RECEIVER, [9; TAG_LEN]);
         let (cut, _) = VxlanProbe::parse(&frame[..1000]).unwrap();
-        assert_ne!(cut.signed(), BEAT.signed());
+        assert_ne!(cut.signed(), SAMPLE.signed());
         assert!(VxlanProbe::parse(&frame[..ETHERNET_HEADER + 18 + TAG_LEN - 1]).is_err());
     }
 

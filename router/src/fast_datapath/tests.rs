@@ -33,8 +33,8 @@ enum State {
 /// What can happen there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Happening {
-    BeatsAnswered,
-    BeatsLost,
+    ProbesAnswered,
+    ProbesLost,
     PeerShuts,
     TrustEnds,
     SupportEnds,
@@ -58,8 +58,8 @@ const STATES: [State; 6] = [
     State::HeldAsking,
 ];
 const HAPPENINGS: [Happening; 14] = [
-    Happening::BeatsAnswered,
-    Happening::BeatsLost,
+    Happening::ProbesAnswered,
+    Happening::ProbesLost,
     Happening::PeerShuts,
     Happening::TrustEnds,
     Happening::SupportEnds,
@@ -112,8 +112,8 @@ fn bring_to(state: State) -> World {
 fn happen(world: &mut World, happening: Happening) -> Option<()> {
     let needs_connection = match happening {
         Happening::Reconnects | Happening::AnotherWay | Happening::AMinutePasses => false,
-        Happening::BeatsAnswered
-        | Happening::BeatsLost
+        Happening::ProbesAnswered
+        | Happening::ProbesLost
         | Happening::PeerShuts
         | Happening::TrustEnds
         | Happening::SupportEnds
@@ -128,8 +128,8 @@ fn happen(world: &mut World, happening: Happening) -> Option<()> {
         return None;
     }
     match happening {
-        Happening::BeatsAnswered => world.in_use = true,
-        Happening::BeatsLost => world.in_use = false,
+        Happening::ProbesAnswered => world.in_use = true,
+        Happening::ProbesLost => world.in_use = false,
         Happening::PeerShuts => world.hear(FastDatapathMessage::Closed("no".to_owned())),
         Happening::TrustEnds => world.conditions.we_trust = false,
         Happening::SupportEnds => world.support = Err("no nft".to_owned()),
@@ -163,9 +163,9 @@ fn expected(state: State, happening: Happening) -> (bool, Option<Ipv4Addr>) {
         (S::Kernel, H::Breaks) | (S::Held, H::Reconnects) => true,
         (S::Held, H::AnotherWay | H::AMinutePasses) => false,
         // On a connection nothing counts but answers.
-        (S::Asking | S::Fallen, H::BeatsAnswered | H::Reconnects) => true,
-        (S::HeldAsking, H::BeatsAnswered | H::Reconnects) => true,
-        (S::Kernel, H::BeatsAnswered | H::Reconnects | H::AnotherWay | H::AMinutePasses) => true,
+        (S::Asking | S::Fallen, H::ProbesAnswered | H::Reconnects) => true,
+        (S::HeldAsking, H::ProbesAnswered | H::Reconnects) => true,
+        (S::Kernel, H::ProbesAnswered | H::Reconnects | H::AnotherWay | H::AMinutePasses) => true,
         (S::HeldAsking, H::Breaks) => true,
         // It is proven by probes, whatever becomes of the routers' own datagrams.
         (S::Kernel, H::NotEstablished) => true,
@@ -305,7 +305,7 @@ fn who_is_held_goes_on_without_a_word_when_it_is_back() {
 }
 
 #[test]
-fn a_beat_is_answered_once_and_only_if_it_is_whole_and_meant_for_us() {
+fn a_probe_is_answered_once_and_only_if_it_is_whole_and_meant_for_us() {
     let mut world = World::up();
     let Some(FastDatapathMessage::Open { key, .. }) = world.our_offer.first().cloned() else {
         panic!("{:?}", world.our_offer);

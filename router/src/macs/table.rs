@@ -15,7 +15,7 @@
 //! change after that one copy of the map.
 //!
 //! Besides being seen, a MAC may be *claimed* for a place, by whoever attached the container it belongs
-//! to ([`Kind::Registered`]), or by a peer that saw it at home ([`Kind::Learned`]). Where it is then:
+//! to ([`Kind::Registered`]), or by a peer that saw it locally ([`Kind::Learned`]). Where it is then:
 //!
 //! * where it was registered, whatever is seen elsewhere; if in several places, the last of these that
 //!   registered it or sent from it;

@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_comes_changes_only_who_is_beside_it() {
+    fn a_peer_that_comes_changes_only_its_ring_neighbours() {
         let before = graph(500, 100, |_, _| true);
         let after = graph(501, 100, |_, _| true);
         let changed = before
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_limit_leaves_room_for_connections_off_the_rings() {
+    fn a_small_limit_leaves_slots_for_connections_off_the_rings() {
         for limit in 1..40 {
             let mut selection = NeighbourSelection::new(peer(0), limit);
             selection.review(&peers(1000), |_| true, crate::clock::start());

@@ -33,7 +33,7 @@ enum Verdict {
     /// Takes the place of this one.
     Replace(ConnId),
     /// Another peer's connection, which is of less use, goes for it.
-    MakeRoom(ConnId),
+    Evict(ConnId),
     /// Unless this one lives.
     Contest(ConnId),
     /// The other side decides between it and this one.
@@ -67,7 +67,7 @@ impl Router {
             return;
         };
         match &verdict {
-            Verdict::Admit | Verdict::Replace(_) | Verdict::MakeRoom(_) | Verdict::Standby(_) => {
+            Verdict::Admit | Verdict::Replace(_) | Verdict::Evict(_) | Verdict::Standby(_) => {
                 self.greet(conn, now);
             }
             Verdict::Refuse(_) | Verdict::Contest(_) => {}
@@ -76,7 +76,7 @@ impl Router {
             Verdict::Admit => self.install(conn, InheritedState::default(), now),
             Verdict::Refuse(refusal) => self.end(conn, End::Refuse(refusal), now),
             Verdict::Replace(old) => self.replace(old, conn, now),
-            Verdict::MakeRoom(other) => {
+            Verdict::Evict(other) => {
                 self.end(other, End::Refuse(self.over_limit()), now);
                 self.install(conn, InheritedState::default(), now);
             }
@@ -157,7 +157,7 @@ impl Router {
         else {
             return Some(match self.slot_for(hello.name) {
                 Slot::Free => Verdict::Admit,
-                Slot::InPlaceOf(other) => Verdict::MakeRoom(other),
+                Slot::InPlaceOf(other) => Verdict::Evict(other),
                 Slot::None => Verdict::Refuse(self.over_limit()),
             });
         };

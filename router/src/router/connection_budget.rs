@@ -2,7 +2,7 @@
 //!
 //! * Ring neighbours get one, and so do peers that cannot be reached over others, even if another connection has to
 //!   make way: that is how a newcomer joins a mesh that is full.
-//! * Peers that frames are sent to get one as long as that leaves room for ring neighbours.
+//! * Peers that frames are sent to get one as long as that leaves enough slots for ring neighbours.
 //! * Each end drops only connections that it dialled itself, so that the two never undo each other's work. A
 //!   connection that an operator asked for stays.
 
@@ -101,8 +101,8 @@ impl Router {
         }
     }
 
-    /// How long to wait after a peer was full. It may be the only one we know, or a ring neighbour that will make
-    /// room once gossip has told it so.
+    /// How long to wait after a peer was full. It may be the only one we know, or a ring neighbour that will free
+    /// a slot once gossip has told it so.
     pub(super) fn retry_when_full(&mut self, dialled: &Origin) -> Duration {
         let ring_neighbours = |peer| self.selection.is_ring_neighbour(peer);
         let is_ring_neighbour =

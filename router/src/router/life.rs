@@ -222,8 +222,8 @@ impl Router {
         let retired = up.keys.retire(now).into_iter();
         self.events
             .extend(retired.map(|receiver| Event::RetireReceive { receiver }));
-        let (beat, rekey) = (up.takes_keepalive(now), up.keys.is_due(now));
-        if beat {
+        let (keepalive, rekey) = (up.takes_keepalive(now), up.keys.is_due(now));
+        if keepalive {
             self.send_control(conn, &Control::Heartbeat, now);
         }
         if rekey {

@@ -375,7 +375,7 @@ impl Router {
         let selection = self
             .selection
             .poll_timeout()
-            .map(|at| (at, "choice of neighbours"));
+            .map(|at| (at, "neighbour selection"));
         let ours = self.ours_until.map(|at| (at, "own addresses"));
         let datapaths = self
             .datapaths

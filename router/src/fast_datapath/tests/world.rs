@@ -109,7 +109,7 @@ impl World {
                 }
                 Effect::Admit(addr) => assert_eq!(self.admitted.replace(addr), None),
                 Effect::Revoke(addr) => assert_eq!(self.admitted.take(), Some(addr)),
-                Effect::Probe { addr, port, frame } => self.take_beat(addr, port, &frame),
+                Effect::Probe { addr, port, frame } => self.take_probe(addr, port, &frame),
                 Effect::Use(Datapath::Kernel { .. }) if self.by_kernel() => self.confirmed += 1,
                 Effect::Use(datapath) => {
                     assert_ne!(self.carried.last().map(|(_, last)| *last), Some(datapath));
@@ -119,7 +119,7 @@ impl World {
         }
     }
 
-    pub(super) fn take_beat(&mut self, addr: Ipv4Addr, port: u16, frame: &[u8]) {
+    pub(super) fn take_probe(&mut self, addr: Ipv4Addr, port: u16, frame: &[u8]) {
         assert_eq!(
             (Some(IpAddr::from(addr)), port),
             (self.conditions.addr, PORT)

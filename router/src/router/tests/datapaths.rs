@@ -35,7 +35,7 @@ fn by_kernel(net: &Net, from: usize, to: usize) -> bool {
         return false;
     };
     let kernel = Datapath::Kernel { addr, port: 6784 };
-    net.nodes[from].carriers.get(&net.nodes[to].name) == Some(&kernel)
+    net.nodes[from].datapaths.get(&net.nodes[to].name) == Some(&kernel)
 }
 
 fn datapath_status(net: &Net, n: usize) -> DatapathStatus {

@@ -61,7 +61,7 @@ pub(super) struct Node {
     /// Whose kernels may send to ours.
     pub(super) admitted: BTreeMap<PeerName, Ipv4Addr>,
     /// Who carries frames to each peer, as it was said last.
-    pub(super) carriers: BTreeMap<PeerName, Datapath>,
+    pub(super) datapaths: BTreeMap<PeerName, Datapath>,
     pub(super) alive: bool,
 }
 
@@ -160,7 +160,7 @@ impl Net {
             sending: BTreeMap::new(),
             receiving: BTreeMap::new(),
             admitted: BTreeMap::new(),
-            carriers: BTreeMap::new(),
+            datapaths: BTreeMap::new(),
             alive: true,
         });
         n.into()
@@ -194,7 +194,7 @@ impl Net {
         node.router = Router::new(config, [n as u8 + 100; 32], now);
         node.sending.clear();
         node.receiving.clear();
-        node.carriers.clear();
+        node.datapaths.clear();
         node.log.clear();
     }
 
@@ -554,14 +554,14 @@ impl Net {
                 node.admitted.remove(&peer);
             }
             FastDatapathEvent::Use { datapath, .. } => {
-                node.carriers.insert(peer, datapath);
+                node.datapaths.insert(peer, datapath);
             }
-            FastDatapathEvent::Probe { addr, frame, .. } => self.send_beat(n, addr, frame),
+            FastDatapathEvent::Probe { addr, frame, .. } => self.send_vxlan_probe(n, addr, frame),
         }
     }
 
     /// From kernel to kernel: who is not let in is dropped without a word.
-    fn send_beat(&mut self, n: usize, addr: Ipv4Addr, frame: Vec<u8>) {
+    fn send_vxlan_probe(&mut self, n: usize, addr: Ipv4Addr, frame: Vec<u8>) {
         let from = self.nodes[n].addr.ip();
         let to = self.nodes.iter().position(|to| to.addr.ip() == addr);
         let open = |to: &usize| {
