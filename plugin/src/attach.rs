@@ -26,7 +26,7 @@ use crate::{AddressSpec, Container, Target, names};
 
 pub(crate) use attachment::{Attachment, InterfaceRequest, Names, overlap};
 pub use bandwidth::bits;
-pub(crate) use binding::tell;
+pub(crate) use binding::register_binding;
 pub use error::AttachError;
 pub(crate) use ifname::is_ifname;
 pub use ifname::{HOST_PREFIX, IFNAME, ifname};

@@ -47,8 +47,8 @@ pub(crate) struct Books {
     pub(crate) refuse_bindings: bool,
     /// Whether exposing is refused.
     pub(crate) refuse_exposing: bool,
-    /// Whether nothing new is given out.
-    pub(crate) fenced: bool,
+    /// Whether the router has a lease; without one it gives out nothing new.
+    pub(crate) leased: bool,
     kept: restart::Kept,
     next: u8,
 }
@@ -77,7 +77,7 @@ impl FakeRouter {
             refuse_claims: false,
             refuse_bindings: false,
             refuse_exposing: false,
-            fenced: false,
+            leased: true,
             kept: restart::Kept::default(),
             next: 1,
         };
@@ -189,7 +189,7 @@ async fn status(State(books): State<Shared>) -> Response {
     let ipam = json!({
         "status": "ready", "range": "10.32.0.0/12", "default_subnet": "10.32.0.0/16",
         "owners": [], "active": holders.len(), "holders": holders, "pending": [], "conflicts": [],
-        "fenced": books.fenced,
+        "fenced": !books.leased,
     });
     let entry = |name: &AddName| {
         json!({ "name": format!("{}.", name.name), "container": name.container,
@@ -217,8 +217,8 @@ async fn allocate(
     Path(id): Path<ContainerId>,
     Json(wanted): Json<Allocate>,
 ) -> Json<Address> {
-    let fenced = books.lock().unwrap().fenced;
-    if fenced {
+    let leased = books.lock().unwrap().leased;
+    if !leased {
         std::future::pending::<()>().await;
     }
     let mut books = books.lock().unwrap();

@@ -119,8 +119,8 @@ impl Node {
                 self.grant(reply, forgotten);
             }
             Request::ResetPrepare(reply) => {
-                let heir = self.peer.ipam.hand_over(Instant::now());
-                self.grant(reply, Ok(api::HandedOver { heir }));
+                let new_owner = self.peer.ipam.hand_over(Instant::now());
+                self.grant(reply, Ok(api::HandedOver { heir: new_owner }));
             }
             Request::RemovePeer(peer, reply) => {
                 let taken = self.remove_peer(&peer);

@@ -99,7 +99,7 @@ fn a_router_is_launched_while_the_kernel_takes_back_what_a_killed_one_held() {
     if !possible() {
         return;
     }
-    let lab = Lab::up("handback", 2, 1, &[]);
+    let lab = Lab::up("busy", 2, 1, &[]);
     lab.crash("host2");
     // The lock is the first of it; somebody else keeps it for a moment here, as an ending process may.
     let launch = "exec 9>/var/lib/weft/lock; flock 9; sleep 1 & exec 9>&-; exec weft launch";

@@ -19,7 +19,7 @@ use weft_net::netns::NetNs;
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::bandwidth::{BANDWIDTH_LABEL, bits};
-use super::binding::{plan_interface, tell};
+use super::binding::{plan_interface, register_binding};
 use super::error::AttachError;
 use super::ifname::{IFNAME, host_ifname, is_ifname};
 use crate::AddressSpec;
@@ -148,7 +148,7 @@ impl<'a> Attachment<'a> {
         if attached.host_ifname != binding.port {
             // It was attached under another id before.
             let port = attached.host_ifname.clone();
-            tell(self.client, &Bind { port, ..binding }).await;
+            register_binding(self.client, &Bind { port, ..binding }).await;
         }
         // These are not undone, so they wait until nothing can fail any more.
         let fresh = self.obtained.fresh();
@@ -174,15 +174,15 @@ impl<'a> Attachment<'a> {
             ..
         } = &self.wanted;
         let enforced = async {
-            let told = tell(self.client, binding).await;
+            let note = register_binding(self.client, binding).await;
             let (engine, operator) = (engine_labels.clone(), operator_labels.clone());
             let former = self.client.set_labels(container, engine, operator);
-            (told, former.await)
+            (note, former.await)
         };
         // Answers wait for the disk, these together.
         let fresh = self.obtained.fresh();
-        let ((told, former), registered) = tokio::join!(enforced, self.register(&fresh));
-        self.notes.extend(told);
+        let ((note, former), registered) = tokio::join!(enforced, self.register(&fresh));
+        self.notes.extend(note);
         if let Ok(former) = &former {
             let is_other = operator_labels.is_some();
             self.former_labels = is_other.then(|| former.operator.clone());

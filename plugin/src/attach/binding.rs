@@ -27,8 +27,8 @@ pub(crate) fn plan_interface(
     }
 }
 
-/// Tells the router of it. What is wrong, if anything, comes back as a note.
-pub(crate) async fn tell(client: &Client, binding: &Bind) -> Option<String> {
+/// Registers a binding with the router. What is wrong, if anything, comes back as a note.
+pub(crate) async fn register_binding(client: &Client, binding: &Bind) -> Option<String> {
     let error = client.bind(binding).await.err()?;
     let hint = error.hint().map(|hint| format!(" ({hint})"));
     let hint = hint.unwrap_or_default();

@@ -9,7 +9,7 @@ use weft_wire::NetworkKey;
 use super::ipam::Holder;
 use super::link::Ends;
 use super::{HOLDER_PREFIX, PluginError, driver};
-use crate::attach::{HOST_PREFIX, tell};
+use crate::attach::{HOST_PREFIX, register_binding};
 use crate::docker::RunningEndpoint;
 
 /// What the host's ends began with; the rest is as with ours.
@@ -43,7 +43,7 @@ pub(crate) async fn adopt_endpoint(
         addresses: endpoint.addresses.iter().map(|cidr| cidr.addr()).collect(),
     };
     // Others learn where it is from what it sends, if not from this.
-    let _ = tell(router, &binding).await;
+    let _ = register_binding(router, &binding).await;
     Ok(true)
 }
 

@@ -19,7 +19,7 @@ use super::network_options::{NetworkOptions, user};
 use super::pool::Space;
 use super::protocol::{CreateEndpoint, CreateNetwork, Interface, OfEndpoint, OfNetwork};
 use super::{Plugin, PluginError, Role};
-use crate::attach::{IFNAME, is_ifname, overlap, tell};
+use crate::attach::{IFNAME, is_ifname, overlap, register_binding};
 use crate::docker::ENDPOINT_PREFIX;
 
 /// Multicast, to which a container on weft gets a route.
@@ -98,7 +98,7 @@ impl Plugin {
                 .map_err(|_| PluginError::Mac(given.to_owned()))?,
         };
         let binding = binding(asked, mac, &ends, network.key.clone())?;
-        if let Some(note) = tell(&self.router, &binding).await {
+        if let Some(note) = register_binding(&self.router, &binding).await {
             warn!(endpoint = asked.endpoint, "{note}");
         }
         // Docker tells what its labels are once it runs; until then every policy isolates it.

@@ -33,7 +33,7 @@ pub(super) async fn look(
             continue;
         };
         if !known.contains(&id) {
-            match tell(router, &network, &id, &default).await {
+            match register_network(router, &network, &id, &default).await {
                 Ok(()) => {
                     info!(network = %id, "a Docker network was registered with the router again")
                 }
@@ -58,7 +58,7 @@ pub(super) async fn look(
     Ok(left)
 }
 
-async fn tell(
+async fn register_network(
     router: &Client,
     network: &Network,
     id: &ContainerId,

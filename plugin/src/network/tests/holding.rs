@@ -204,7 +204,7 @@ fn containers_that_come_again_have_addresses_where_no_new_ones_can_be_had() {
         ];
         let bare = |cidr: &str| cidr.split('/').next().unwrap().to_owned();
         // The host starts, alone, and Docker gives back what its containers had.
-        router.books().fenced = true;
+        router.books().leased = false;
         let dockerd = Dockerd::of(&router);
         for address in &before {
             let gone = released(&pool, &bare(address));
@@ -221,7 +221,7 @@ fn containers_that_come_again_have_addresses_where_no_new_ones_can_be_had() {
         assert_eq!(router.held().len(), 3);
 
         // Docker ends, and its containers with it.
-        router.books().fenced = false;
+        router.books().leased = true;
         dockerd.0.kept_addresses.see(Daemon::Away);
         let gone = released(&pool, &bare(&now[0]));
         dockerd.ok("IpamDriver.ReleaseAddress", gone.clone()).await;
