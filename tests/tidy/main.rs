@@ -350,10 +350,9 @@ fn files_stay_small_enough_to_be_read() {
         })
         .filter_map(|path| {
             let text = fs::read_to_string(&path).unwrap();
-            let code = text
-                .split("\n#[cfg(test)]\nmod ")
-                .next()
-                .unwrap_or_default();
+            let (code, _) = text
+                .split_once("\n#[cfg(test)]\nmod tests {")
+                .unwrap_or((&text, ""));
             let lines = code.lines().count();
             (lines > MAX_LINES).then(|| format!("{} has {lines} lines", path.display()))
         })

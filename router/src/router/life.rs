@@ -18,8 +18,9 @@ use crate::neighbours::link::{HELLO_TIMEOUT, KEEPALIVE_TIMEOUT, Link, Stage};
 use crate::probes::path_mtu::PathMtu;
 use crate::{ConnId, Event};
 
+use super::control_stream::name_of;
 use super::ending::End;
-use super::{Router, name_of, relayed_control};
+use super::{Router, relayed_control};
 
 impl Router {
     /// A message from the other side of a connection that is greeted.

@@ -1,6 +1,7 @@
 //! The router's control side: one state machine, made of smaller ones.
 //!
-//! * `mod.rs`: what the node calls, and the way of bytes and events.
+//! * `mod.rs`: what the node calls.
+//! * `control_stream.rs`: the bytes of a control connection, in and out.
 //! * `duplicate_identity.rs`: another router with our name.
 //! * `outbound.rs`: connections that we dial.
 //! * `admission.rs`: who may be a peer's connection; refusals, clones, duplicates.
@@ -18,6 +19,7 @@
 
 mod admission;
 mod connection_budget;
+mod control_stream;
 mod datapaths;
 mod duplicate_identity;
 mod ending;
@@ -40,24 +42,24 @@ use std::time::{Duration, Instant};
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use weft_wire::PeerName;
-use weft_wire::control::{Control, Refusal, RefusalReason};
+use weft_wire::control::{Refusal, RefusalReason};
 use weft_wire::message::{Heartbeat, Probe};
 use zeroize::Zeroizing;
 
-use crate::control::{Channel, Credentials, Side, Step};
+use crate::control::{Credentials, Side};
 use crate::dialling::discovery::Discovery;
 use crate::dialling::failures::Failures;
 use crate::dialling::targets::Targets;
 use crate::fast_datapath::{FastDatapath, Support};
 use crate::handshake_limits::{HandshakeLimits, HandshakeRefusal, LOCKOUT_TIME};
-use crate::neighbours::link::{Link, Origin, Stage};
+use crate::neighbours::link::{Link, Origin};
 use crate::neighbours::link_table::LinkTable;
 use crate::neighbours::relayed::Relays;
 use crate::neighbours::selection::NeighbourSelection;
 use crate::routing::mesh::Mesh;
 use crate::routing::routes::Routes;
 use crate::routing::topology::{LinkState, Topology};
-use crate::session::{emit, joins, parse};
+use crate::session::emit;
 use crate::{Config, ConnId, Event, Psk};
 
 use ending::End;
@@ -440,109 +442,6 @@ impl Router {
             .collect()
     }
 
-    fn open(&mut self, conn: ConnId, side: Side, remote: SocketAddr, origin: Origin, now: Instant) {
-        let mut seed = [0; 32];
-        self.rng.fill_bytes(&mut seed);
-        let dial = match &origin {
-            Origin::Target(target) => self.targets.dial(target),
-            Origin::Discovered(candidate) => self.discovery.dial(candidate.peer),
-            Origin::Inbound | Origin::Relayed { .. } => None,
-        };
-        let refused = dial.map_or(0, |dial| dial.refused());
-        let channel = Channel::new(side, self.credentials.clone(), seed, refused);
-        let link = Link::new(side, remote, origin, channel, now);
-        self.conns.links.insert(conn, link);
-        self.transmit(conn, now);
-    }
-
-    /// Takes what a connection has received, one thing after the other.
-    fn read(&mut self, conn: ConnId, now: Instant) {
-        while let Some(link) = self.conns.links.get_mut(&conn) {
-            if link.is_held() {
-                return;
-            }
-            match link.channel.step() {
-                Ok(Some(step)) => self.take_step(conn, step, now),
-                Ok(None) => break,
-                Err(error) => self.end(conn, End::Broken(error), now),
-            }
-        }
-        self.transmit(conn, now);
-        let link = self.conns.links.get_mut(&conn);
-        if link.is_some_and(|link| link.has_heard(now)) {
-            self.sign_of_life(conn, now);
-        }
-    }
-
-    fn take_step(&mut self, conn: ConnId, step: Step, now: Instant) {
-        let Some(link) = self.conns.links.get_mut(&conn) else {
-            return;
-        };
-        let greeting = matches!(link.stage, Stage::Greeting { .. });
-        match step {
-            Step::Secured { key, ciphers } => {
-                link.key = Some(key);
-                link.ciphers = parse(&ciphers);
-                link.joins = joins(&ciphers);
-                // The accepting side answers when it has decided, so that nobody is connected at
-                // one end and refused at the other.
-                if link.side == Side::Initiator {
-                    self.greet(conn, now);
-                }
-            }
-            Step::Refused(refusal) | Step::Message(Control::Refusal(refusal)) => {
-                self.end(conn, End::Refused(refusal), now);
-            }
-            Step::Message(Control::Hello(hello)) if greeting => self.meet(conn, hello, now),
-            Step::Message(message) if greeting => self.not_due(conn, name_of(&message), now),
-            Step::Message(message) => self.take_message(conn, message, now),
-        }
-    }
-
-    /// Says who we are, once.
-    fn greet(&mut self, conn: ConnId, now: Instant) {
-        let Some(link) = self.conns.links.get_mut(&conn) else {
-            return;
-        };
-        if !std::mem::replace(&mut link.greeted, true) {
-            let remote = link.remote.ip();
-            let mut hello = self.config.hello(remote);
-            // Where frames will go is not known yet.
-            hello.trusts &= !self.conns.relays.contains(conn);
-            self.send_control(conn, &Control::Hello(hello), now);
-        }
-    }
-
-    fn not_due(&mut self, conn: ConnId, what: &str, now: Instant) {
-        let refusal = Refusal::new(RefusalReason::Protocol, format!("a {what} was not due"));
-        self.end(conn, End::Refuse(refusal), now);
-    }
-
-    fn send_control(&mut self, conn: ConnId, message: &Control, now: Instant) {
-        let Some(link) = self.conns.links.get_mut(&conn) else {
-            return;
-        };
-        match link.send(message) {
-            Ok(()) => self.transmit(conn, now),
-            Err(_) => self.end(
-                conn,
-                End::Closed("its sealing key is used up".to_owned()),
-                now,
-            ),
-        }
-    }
-
-    fn transmit(&mut self, conn: ConnId, now: Instant) {
-        let bytes = self
-            .conns
-            .links
-            .get_mut(&conn)
-            .map(|link| link.channel.take_output());
-        if let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) {
-            self.write(conn, bytes, now);
-        }
-    }
-
     /// The last thing each `handle_*` does: reads on where a wait has ended, until nothing is left.
     fn finish(&mut self, now: Instant) {
         while let Some(conn) = self.conns.released.pop() {
@@ -572,20 +471,6 @@ impl Conns {
     fn next(&mut self) -> ConnId {
         self.last += 1;
         ConnId(self.last)
-    }
-}
-
-fn name_of(message: &Control) -> &'static str {
-    match message {
-        Control::Hello(_) => "hello",
-        Control::Refusal(_) => "refusal",
-        Control::Heartbeat => "heartbeat",
-        Control::Key(_) => "key",
-        Control::Ready(_) => "ready",
-        Control::Gossip(_) => "gossip",
-        Control::Routed(_) => "routed message",
-        Control::FastDatapath(_) => "word about the fast datapath",
-        Control::Relayed(_) => "relayed piece",
     }
 }
 
