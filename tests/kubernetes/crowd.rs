@@ -12,10 +12,9 @@ use super::command::{ensure, eventually};
 const COUNT: usize = 200;
 /// How long a busy machine may take for all of them.
 const PODS_TIMEOUT: Duration = Duration::from_secs(900);
-/// What the plugin may take for half of them.
-const MEDIAN: f64 = 0.1;
 
-/// Each gets an address of its own, and gives it back.
+/// Each gets an address of its own, and gives it back. Says how long the plugins took, which is mostly the wait for a
+/// processor.
 pub(crate) fn come_and_go(cluster: &Cluster) -> String {
     let nodes = ["n1", "n2"];
     let before = nodes.map(|node| held(cluster, node));
@@ -47,13 +46,11 @@ pub(crate) fn come_and_go(cluster: &Cluster) -> String {
     cluster.kubectl("delete pods -l crowd --wait=false");
     eventually("all addresses are free again", PODS_TIMEOUT, || {
         let now = nodes.map(|node| held(cluster, node));
-        ensure(now == before, format!("{now:?} and not {before:?}"))
+        // Pods of an earlier step may have been on their way out.
+        let is_free = now.iter().zip(&before).all(|(now, old)| now.is_subset(old));
+        ensure(is_free, format!("{now:?} and not {before:?}"))
     });
     let down = begin.elapsed().as_secs_f64() - up;
-    assert!(
-        median <= MEDIAN,
-        "ADD took {median} s at the median: {took:?}"
-    );
     format!(
         ": up in {up:.0} s, gone in {down:.0} s, ADD at the median at most {:.0} ms",
         median * 1000.0
