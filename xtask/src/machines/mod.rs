@@ -7,6 +7,7 @@
 
 mod image;
 mod machine;
+mod packaging;
 mod readme;
 mod stream;
 
@@ -21,7 +22,7 @@ use self::machine::{Lan, Machine};
 use self::readme::Readme;
 use self::stream::rate;
 use crate::debian::finish;
-use crate::{built, cargo, install_packages, is_root, package};
+use crate::{built, cargo, install_packages, is_root};
 
 /// Runs the steps on one machine for each of these releases, or on those that are usual.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
@@ -172,6 +173,11 @@ const STEPS: &[Step] = &[
         name: "the image by README takes the service's place",
         always: false,
         work: |site| site.image(),
+    },
+    Step {
+        name: "the image from scratch takes that one's place",
+        always: false,
+        work: |site| site.scratch_image(),
     },
     Step {
         name: "the package takes the place of what was installed by hand, and the machine is rebooted",
@@ -369,51 +375,6 @@ impl<'a> Site<'a> {
         })
     }
 
-    /// On the newest machine the router runs as a container from here on.
-    fn image(&mut self) -> Result<(), String> {
-        let last = self.machines.last().ok_or("there are no machines")?;
-        last.put(&self.project.join("Dockerfile"), "weft/")?;
-        // The image that the Dockerfile begins with, of the machine's own files: no registry is there.
-        last.sh("tar -C / -c bin sbin lib lib64 usr/bin usr/sbin usr/lib64 usr/lib/x86_64-linux-gnu etc 2>/dev/null | \
-                 docker import - debian:bookworm-slim")?;
-        last.sh("systemctl disable --now weft")?;
-        self.by_readme(last, "docker run -d --name weft ").map(drop)
-    }
-
-    /// The first machine has the package from here on.
-    fn package(&mut self) -> Result<(), String> {
-        let package = package::deb()?;
-        let machine = &self.machines[0];
-        machine.put(&package, "weft.deb")?;
-        let said = machine.sh(INSTALL)?;
-        let advice = said
-            .lines()
-            .find_map(|line| line.split_once("until you run: "));
-        let (_, advice) = advice.ok_or_else(|| format!("it does not say what to do:\n{said}"))?;
-        machine.sh(advice)?;
-        self.machines[0].shut_down()?;
-        self.start(0..1)?;
-        let runs = "test \"$(readlink /proc/$(systemctl show -P MainPID weft)/exe)\" = /usr/bin/weft \
-                    || { systemctl status weft; exit 1; }";
-        let what = "the service runs the package's program";
-        let looked = |machine: &Machine<'_>| machine.sh(runs).map(drop);
-        self.machines[0].wait(what, BOOTED, looked)
-    }
-
-    /// Docker and the containers of weft's runtime go on without weft, and the host is in its network again with it.
-    fn upgrade_package(&mut self) -> Result<(), String> {
-        let machine = &self.machines[0];
-        machine.sh(&format!("{INSTALL} --reinstall"))?;
-        machine.sh("systemctl is-active weft")?;
-        machine.sh(
-            "apt-get remove -y weft && docker run --rm alpine true && docker restart -t 0 app1 && ! systemctl is-active weft",
-        )?;
-        machine.sh(INSTALL)?;
-        machine
-            .sh("systemctl enable --now weft && weft setup docker && docker restart -t 0 app1")?;
-        Ok(())
-    }
-
     /// Each kernel has to hold back what no rule allows, on the host and between hosts, and each `nft` to say so.
     fn policy(&mut self) -> Result<(), String> {
         let shut = r#"echo '{ "metadata": { "name": "shut" }, "spec": {} }' | weft policy apply -"#;
@@ -471,8 +432,6 @@ impl<'a> Site<'a> {
     }
 }
 
-/// As on a machine that nobody looks at.
-const INSTALL: &str = "DEBIAN_FRONTEND=noninteractive apt-get install -y ./weft.deb";
 /// The least share of the machines' own throughput.
 const LEAST: f64 = 0.05;
 /// How long an emulated machine may take until all its containers are back: after a power cut on a slow host Docker

@@ -1,0 +1,84 @@
+//! The steps in which an image or the package takes the place of the service that was installed by hand.
+
+use std::path::Path;
+
+use super::machine::Machine;
+use super::{BOOTED, Site};
+use crate::package;
+
+/// By these words README's commands for the image are found.
+const RUN_IMAGE: &str = "docker run -d --name weft ";
+/// As on a machine that nobody looks at.
+const INSTALL: &str = "DEBIAN_FRONTEND=noninteractive apt-get install -y ./weft.deb";
+
+impl Site<'_> {
+    /// On the newest machine the router runs as a container from here on.
+    pub(super) fn image(&mut self) -> Result<(), String> {
+        let last = self.machines.last().ok_or("there are no machines")?;
+        last.put(&self.project.join("Dockerfile"), "weft/")?;
+        // The image that the Dockerfile begins with, of the machine's own files: no registry is there.
+        last.sh("tar -C / -c bin sbin lib lib64 usr/bin usr/sbin usr/lib64 usr/lib/x86_64-linux-gnu etc 2>/dev/null | \
+                 docker import - debian:bookworm-slim")?;
+        last.sh("systemctl disable --now weft")?;
+        self.by_readme(last, RUN_IMAGE).map(drop)
+    }
+
+    /// The image from scratch replaces that one. It has to bring back a rule that iptables needs for weft's frames.
+    pub(super) fn scratch_image(&mut self) -> Result<(), String> {
+        let last = self.machines.last().ok_or("there are no machines")?;
+        last.sh("mkdir -p weft/target/host/dist")?;
+        last.put(Path::new(&package::program()?), "weft/target/host/dist/")?;
+        last.sh("docker rm -f weft && iptables -F DOCKER-USER")?;
+        let commands = self.readme.commands(RUN_IMAGE)?.replace("HOST1", "h1");
+        let commands = commands.replace("docker build", "docker build -f dist/scratch.Dockerfile");
+        last.sh(&format!(
+            "cd weft; export WEFT_PASSWORD={}; {commands}",
+            self.password
+        ))?;
+        last.wait("weft's rule is back", BOOTED, |machine| {
+            machine
+                .sh("iptables -S DOCKER-USER | grep -w weft")
+                .map(drop)
+        })?;
+        let bytes = last.sh("docker save weft | wc -c; docker save weft | gzip | wc -c")?;
+        println!(
+            "== its bytes, plain and compressed: {}",
+            bytes.replace('\n', " ")
+        );
+        Ok(())
+    }
+
+    /// The first machine has the package from here on.
+    pub(super) fn package(&mut self) -> Result<(), String> {
+        let package = package::deb()?;
+        let machine = &self.machines[0];
+        machine.put(&package, "weft.deb")?;
+        let said = machine.sh(INSTALL)?;
+        let advice = said
+            .lines()
+            .find_map(|line| line.split_once("until you run: "));
+        let (_, advice) = advice.ok_or_else(|| format!("it does not say what to do:\n{said}"))?;
+        machine.sh(advice)?;
+        self.machines[0].shut_down()?;
+        self.start(0..1)?;
+        let runs = "test \"$(readlink /proc/$(systemctl show -P MainPID weft)/exe)\" = /usr/bin/weft \
+                    || { systemctl status weft; exit 1; }";
+        let what = "the service runs the package's program";
+        let looked = |machine: &Machine<'_>| machine.sh(runs).map(drop);
+        self.machines[0].wait(what, BOOTED, looked)
+    }
+
+    /// Docker and the containers of weft's runtime go on without weft, and the host is in its network again with it.
+    pub(super) fn upgrade_package(&mut self) -> Result<(), String> {
+        let machine = &self.machines[0];
+        machine.sh(&format!("{INSTALL} --reinstall"))?;
+        machine.sh("systemctl is-active weft")?;
+        machine.sh(
+            "apt-get remove -y weft && docker run --rm alpine true && docker restart -t 0 app1 && ! systemctl is-active weft",
+        )?;
+        machine.sh(INSTALL)?;
+        machine
+            .sh("systemctl enable --now weft && weft setup docker && docker restart -t 0 app1")?;
+        Ok(())
+    }
+}
