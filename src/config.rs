@@ -16,7 +16,7 @@ use weft_cli::LaunchArgs;
 use weft_cli::launch::FASTDP_PORT;
 use weft_cli::typed::IpallocInit;
 use weft_dns::Domain;
-use weft_gossip::PeerInfo;
+use weft_gossip::{DefaultRange, PeerInfo};
 use weft_ipam::{Cidr, Init, MAX_POOLS};
 use weft_kubernetes::{Account, AccountError};
 use weft_router::session::by_speed;
@@ -179,6 +179,12 @@ pub(crate) struct Run {
 impl Config {
     /// What this host says of itself to all others.
     pub(crate) fn peer_info(&self) -> PeerInfo {
+        let pools: Vec<Cidr> = self.pools().collect();
+        let ranges = Cidr::first_of_each_family(&pools).into_iter();
+        let ranges = ranges.map(|pool| DefaultRange {
+            first: pool.first().into(),
+            prefix: pool.prefix(),
+        });
         PeerInfo {
             nickname: self.nickname.clone(),
             uid: self.uid,
@@ -188,6 +194,7 @@ impl Config {
             version: self.version.to_owned(),
             started: self.started,
             node: self.node.clone(),
+            ranges: ranges.collect(),
         }
     }
 

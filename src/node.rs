@@ -11,6 +11,7 @@
 mod bindings;
 mod containers;
 pub(crate) mod datapaths;
+mod default_ranges;
 mod disk_waits;
 mod effects;
 mod ended;

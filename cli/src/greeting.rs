@@ -117,10 +117,15 @@ pub(crate) async fn until(
     }
 }
 
-/// Whether any peer is connected, or none will be for now.
+/// Whether any peer is connected and has told of itself, or none will be connected for now.
 fn is_answered(router: &Router) -> bool {
     let targets = &router.target_status;
-    targets.iter().any(|target| target.connected) || targets.iter().all(is_settled)
+    if !targets.iter().any(|target| target.connected) {
+        return targets.iter().all(is_settled);
+    }
+    // Its version comes by gossip, together with the settings that there may be warnings about.
+    let mut others = router.peers.iter().filter(|peer| peer.name != router.name);
+    others.any(|peer| peer.version.is_some())
 }
 
 fn is_settled(target: &TargetStatus) -> bool {
@@ -168,6 +173,21 @@ mod tests {
             (h1, "not yet: h1 has not answered; it is tried again"),
         ] {
             assert_eq!(outcome(&target), said);
+        }
+    }
+
+    #[test]
+    fn a_launch_waits_for_the_settings_of_a_peer_that_is_connected() {
+        let mut router = crate::testing::busy().router;
+        router.target_status = vec![TargetStatus {
+            connected: true,
+            ..target("h2")
+        }];
+        for (version, answered) in [(None, false), (Some("0.1.0"), true)] {
+            for peer in &mut router.peers {
+                peer.version = version.map(str::to_owned);
+            }
+            assert_eq!(is_answered(&router), answered);
         }
     }
 

@@ -45,8 +45,8 @@ pub use key::{EncodeEntryError, Entry, Kind, MAX_KEY, MAX_VALUE, Topic};
 pub use links::Links;
 pub use shared::{ApplyError, Object, SharedSet};
 pub use value::{
-    Binding, CarrierEntry, ContainerEntry, Link, ParseEntryError, PasswordEntry, PeerInfo,
-    Revision, SecretKey,
+    Binding, CarrierEntry, ContainerEntry, DefaultRange, Link, ParseEntryError, PasswordEntry,
+    PeerInfo, Revision, SecretKey,
 };
 pub use view::UNREACHABLE_TIMEOUT;
 

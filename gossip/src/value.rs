@@ -33,6 +33,17 @@ pub struct PeerInfo {
     pub started: u64,
     /// Which node of which Kubernetes cluster it runs on, as `CLUSTER/NODE`; at most [`PeerInfo::MAX_NODE`] bytes.
     pub node: Option<String>,
+    /// Its default range of each family; none if it has no range or does not tell.
+    pub ranges: Vec<DefaultRange>,
+}
+
+/// The range that a peer's containers get addresses of unless they ask for another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DefaultRange {
+    /// Its first address.
+    pub first: IpAddr,
+    /// Its prefix length, which the reader has to check.
+    pub prefix: u8,
 }
 
 /// One connection as one of its ends sees it.
@@ -153,6 +164,8 @@ impl PeerInfo {
     pub const MAX_VERSION: usize = 64;
     /// The longest name of a node with its cluster, in bytes.
     pub const MAX_NODE: usize = 320;
+    /// The most default ranges: one of each family.
+    pub const MAX_RANGES: usize = 2;
 }
 
 impl Binding {
@@ -173,6 +186,10 @@ impl fmt::Display for PeerInfo {
             self.started,
         )?;
         write_list(f, &self.addresses)?;
+        if !self.ranges.is_empty() {
+            f.write_str(" ranges=")?;
+            write_list(f, &self.ranges)?;
+        }
         match &self.node {
             Some(node) => write!(f, " node={}", escape(node)),
             None => Ok(()),
@@ -196,6 +213,10 @@ impl PeerInfo {
         {
             return Err(ParseEntryError::Field("node"));
         }
+        let ranges = match fields.find("ranges") {
+            Some(_) => parse_list(fields, "ranges", Self::MAX_RANGES)?,
+            None => Vec::new(),
+        };
         Ok(Self {
             nickname: Nickname::new(&nickname),
             uid: PeerUid(uid.map_err(|_| ParseEntryError::Field("uid"))?),
@@ -205,7 +226,26 @@ impl PeerInfo {
             version,
             started: parsed(fields, "started")?,
             node,
+            ranges,
         })
+    }
+}
+
+impl fmt::Display for DefaultRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.first, self.prefix)
+    }
+}
+
+impl FromStr for DefaultRange {
+    type Err = ParseEntryError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let range = text.split_once('/').and_then(|(first, prefix)| {
+            let (first, prefix) = (first.parse().ok()?, prefix.parse().ok()?);
+            Some(Self { first, prefix })
+        });
+        range.ok_or(ParseEntryError::Field("ranges"))
     }
 }
 

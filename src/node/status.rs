@@ -16,7 +16,7 @@ use weft_router::TargetState;
 use weft_router::macs::table::{Kind, MacEntry};
 use weft_wire::{NetworkKey, PeerName};
 
-use super::Node;
+use super::{Node, default_ranges};
 use crate::convert::{self, Reasons};
 use crate::metrics::{self, Counts};
 
@@ -396,6 +396,9 @@ impl Node {
                 info.nickname, info.mtu, self.config.mesh.mtu
             ));
         }
+        let ours: Vec<_> = self.config.pools().collect();
+        let peers = self.peer.links().info().values();
+        warnings.extend(default_ranges::warnings(&ours, peers));
         for conflict in self.peer.ipam.iter().flat_map(Allocator::conflicts) {
             warnings.push(format!(
                 "{} is cut off: {} belongs to a container of {}; `weft status ipam` has the command that gives it a new address",

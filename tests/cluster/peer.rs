@@ -242,6 +242,7 @@ impl Peer {
             version: VERSION.to_owned(),
             started,
             node: None,
+            ranges: Vec::new(),
         }
     }
 }

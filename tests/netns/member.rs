@@ -96,6 +96,7 @@ fn says(to: &str, password: &str, who: PeerName, generation: u64, mut said: Vec<
         version: "0.1.0".to_owned(),
         started: 1_800_000_000,
         node: None,
+        ranges: Vec::new(),
     };
     said.push(Entry::Peer(info));
     let mut gossip = Gossip::new(who, generation, said, Instant::now()).unwrap();

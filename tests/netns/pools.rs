@@ -70,6 +70,37 @@ fn containers_get_addresses_of_the_pool_they_ask_for_on_every_host() {
 }
 
 #[test]
+fn hosts_with_different_default_ranges_warn_unless_that_is_meant() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("differ", 2, 0);
+    lab.ok("host1", &["weft", "launch"]);
+    let warning = "default range is 10.32.0.0/12 on host1 and 10.48.0.0/12 here";
+    // A launch waits for its peers only for a moment, which a busy machine may miss.
+    eventually("the launch warns", SOON, || {
+        lab.exec("host2", &["weft", "stop"]);
+        let launch = ["weft", "launch", "--ipalloc-range=10.48.0.0/12", "host1"];
+        let said = lab.exec("host2", &launch).said;
+        ensure(said.contains(warning), said)
+    });
+    eventually("the other host warns too", SOON, || {
+        let shown = lab.ok("host1", &["weft", "status"]);
+        ensure(shown.contains("is 10.48.0.0/12 on host2"), shown)
+    });
+    lab.ok("host2", &["weft", "stop"]);
+    let both = "--ipalloc-range=10.48.0.0/12,10.32.0.0/12";
+    lab.ok("host2", &["weft", "launch", both, "host1"]);
+    eventually("host2 knows host1 and does not warn", SOON, || {
+        let report = lab.report("host2");
+        let peers = report.router.peers.iter();
+        let known = peers.filter(|peer| peer.version.is_some()).count();
+        let warns = report.warnings.iter().any(|w| w.contains("default range"));
+        ensure(known == 2 && !warns, format!("{:?}", report.warnings))
+    });
+}
+
+#[test]
 fn a_host_that_cannot_reach_its_own_names_counts_itself_once() {
     if !possible() {
         return;

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use weft_wire::{Nickname, PeerUid};
 
 use super::*;
-use crate::SecretKey;
+use crate::{DefaultRange, SecretKey};
 
 proptest! {
     #[test]
@@ -90,6 +90,20 @@ fn missing_and_wrong_fields_are_named() {
 }
 
 #[test]
+fn a_peer_need_not_tell_its_default_ranges() {
+    let (key, without) = Entry::Peer(info(7)).encode().unwrap();
+    assert!(!without.contains("ranges"), "{without}");
+    assert_eq!(Entry::parse(&key, &without), Ok(Some(Entry::Peer(info(7)))));
+    let with = |ranges: &str| Entry::parse(&key, &format!("{without} ranges={ranges}"));
+    let mut told = info(7);
+    told.ranges = vec!["10.32.0.0/12".parse().unwrap()];
+    assert_eq!(with("10.32.0.0/12"), Ok(Some(Entry::Peer(told))));
+    for wrong in ["10.32.0.0", "10.0.0.0/8,11.0.0.0/8,12.0.0.0/8"] {
+        assert_eq!(with(wrong), Err(ParseEntryError::Field("ranges")));
+    }
+}
+
+#[test]
 fn entries_others_could_not_read_are_not_encoded() {
     let name = |fqdn: String| Entry::Name {
         fqdn,
@@ -136,6 +150,7 @@ pub(crate) fn info(uid: u64) -> PeerInfo {
         version: "0.1.0".into(),
         started: 1_700_000_000,
         node: None,
+        ranges: Vec::new(),
     }
 }
 
@@ -151,10 +166,11 @@ prop_compose! {
     fn peer_info()(
         nickname: String, uid: u64, port: u16, mtu: u16, started: u64,
         addresses in vec(address(), 0..5), version in "[^\\p{Cc}]{0,12}",
-        node in proptest::option::of("\\PC{0,40}"),
+        node in proptest::option::of("\\PC{0,40}"), ranges in vec(any::<(IpAddr, u8)>(), 0..=2),
     ) -> PeerInfo {
+        let ranges = ranges.into_iter().map(|(first, prefix)| DefaultRange { first, prefix }).collect();
         let nickname = Nickname::new(&nickname);
-        PeerInfo { nickname, uid: PeerUid(uid), port, addresses, mtu, version, started, node }
+        PeerInfo { nickname, uid: PeerUid(uid), port, addresses, mtu, version, started, node, ranges }
     }
 }
 

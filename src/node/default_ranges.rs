@@ -1,0 +1,77 @@
+//! Warnings of peers whose containers get addresses of another range than ours.
+//!
+//! Such peers connect, since ranges that are apart do no harm to each other. Their containers have no route to ours,
+//! though, which looks like a fault of the network.
+
+use std::collections::BTreeMap;
+
+use weft_gossip::PeerInfo;
+use weft_ipam::Cidr;
+
+/// How many ranges are named, and how many hosts of each.
+const MAX_NAMED: usize = 8;
+
+/// One warning for each default range of `peers` that is foreign to a host launched with the ranges `ours`.
+pub(super) fn warnings<'a>(
+    ours: &[Cidr],
+    peers: impl Iterator<Item = &'a PeerInfo>,
+) -> Vec<String> {
+    let mut foreign = BTreeMap::<(Cidr, Cidr), Vec<&str>>::new();
+    for peer in peers {
+        let ranges = peer.ranges.iter();
+        for theirs in ranges.filter_map(|range| Cidr::new(range.first.into(), range.prefix).ok()) {
+            if let Some(own) = default_apart_from(ours, theirs) {
+                let hosts = foreign.entry((theirs, own)).or_default();
+                hosts.push(peer.nickname.as_str());
+            }
+        }
+    }
+    let foreign = foreign.into_iter().take(MAX_NAMED);
+    let warnings = foreign.map(|((theirs, own), mut hosts)| {
+        hosts.sort_unstable();
+        if hosts.len() > MAX_NAMED {
+            hosts.truncate(MAX_NAMED);
+            hosts.push("…");
+        }
+        format!(
+            "the default range is {theirs} on {} and {own} here, so containers there and here do not reach each other: launch all hosts with the same --ipalloc-range; if they are meant to differ, add {theirs} at the end of this host's",
+            hosts.join(", ")
+        )
+    });
+    warnings.collect()
+}
+
+/// Our default range of the family of `theirs`, if we have one and none of our ranges touches `theirs`.
+///
+/// Who names the other's range too knows of it, and ranges that overlap without being the same have a warning of their own.
+fn default_apart_from(ours: &[Cidr], theirs: Cidr) -> Option<Cidr> {
+    let own = ours.iter().find(|own| own.is_ipv6() == theirs.is_ipv6())?;
+    (!ours.iter().any(|own| own.overlaps(theirs))).then_some(*own)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_is_foreign_unless_it_is_named_here_or_we_have_none_of_its_family() {
+        let cidr = |text: &str| text.parse::<Cidr>().unwrap();
+        for (ours, theirs, own) in [
+            ("10.32.0.0/12", "10.48.0.0/12", Some("10.32.0.0/12")),
+            (
+                "10.32.0.0/12 fd57:1::/64",
+                "fd57:2::/64",
+                Some("fd57:1::/64"),
+            ),
+            ("10.32.0.0/12", "10.32.0.0/12", None),
+            ("10.32.0.0/12", "10.40.0.0/16", None),
+            ("10.32.0.0/12 10.48.0.0/12", "10.48.0.0/12", None),
+            ("10.32.0.0/12", "fd57:1::/64", None),
+            ("", "10.48.0.0/12", None),
+        ] {
+            let ours: Vec<Cidr> = ours.split_whitespace().map(cidr).collect();
+            let found = default_apart_from(&ours, cidr(theirs));
+            assert_eq!(found, own.map(cidr), "{ours:?} and {theirs}");
+        }
+    }
+}
