@@ -101,7 +101,8 @@ impl Host {
             .pools()
             .map(|pool| convert::api_cidr(&pool))
             .collect();
-        let overlaps = Overlaps::watch(netlink.clone(), &links.bridge, pools.clone());
+        // A socket takes one dump at a time, and the first look comes while the links are being made.
+        let overlaps = Overlaps::watch(Netlink::new()?, &links.bridge, pools.clone());
         let mut host = Self {
             subnets: Subnets::watch(netlink.clone()).await,
             netlink,

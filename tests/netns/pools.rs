@@ -146,8 +146,33 @@ fn a_mistyped_range_is_removed_from_all_hosts() {
     }
     lab.ok("host1", &["weft", "detach", "net:10.66.0.0/16", "netns:c1"]);
     lab.ok("host2", &remove);
-    eventually("the range is gone", SOON, || {
+    eventually("the range is gone, and its warning", SOON, || {
         ensure(!has_it("host1") && !has_it("host2"), "not yet")
+    });
+}
+
+#[test]
+fn a_route_into_the_range_is_warned_of_though_it_comes_after_the_launch() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("inway", 1, 0);
+    let warning = "10.32.0.0/12 overlaps the host's route";
+    let said = lab.exec("host1", &["weft", "launch"]).said;
+    assert!(!said.contains(warning), "{said}");
+    lab.ok(
+        "host1",
+        &["ip", "addr", "add", "10.40.0.5/16", "dev", "eth0"],
+    );
+    eventually("the status warns", SOON * 4, || {
+        let shown = lab.ok("host1", &["weft", "status"]);
+        ensure(shown.contains(warning), shown)
+    });
+    // A launch does not wait until the routes are read.
+    eventually("a launch warns", SOON, || {
+        lab.ok("host1", &["weft", "stop"]);
+        let said = lab.exec("host1", &["weft", "launch"]).said;
+        ensure(said.contains(warning), said)
     });
 }
 
