@@ -387,6 +387,11 @@ impl Host {
             self.filter.expect_ipv6();
         }
     }
+
+    /// A pool that is gone is in nobody's way.
+    pub(crate) fn forget_overlap(&self, pool: Cidr) {
+        self.overlaps.remove(pool);
+    }
 }
 
 /// How long entries of an earlier run may wait to be confirmed.

@@ -44,6 +44,12 @@ impl Overlaps {
         });
     }
 
+    /// A range is gone.
+    pub(super) fn remove(&self, range: Cidr) {
+        self.ranges
+            .send_modify(|ranges| ranges.retain(|other| *other != range));
+    }
+
     /// Whether an address is in one of weft's ranges.
     pub(super) fn is_ours(&self, cidr: Cidr) -> bool {
         let ranges = self.ranges.borrow();

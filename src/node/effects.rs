@@ -250,6 +250,7 @@ impl Node {
             }
             IpamEvent::Forget(pool) => {
                 self.persisted.drop_pool(pool.to_string());
+                self.host.forget_overlap(convert::api_cidr(&pool));
                 self.reroute_answers();
             }
             // The status says how to give it a new address.

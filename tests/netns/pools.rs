@@ -131,13 +131,18 @@ fn a_mistyped_range_is_removed_from_all_hosts() {
     let lab = Lab::bare("mistyped", 2, 1);
     lab.ok("host1", &["weft", "launch"]);
     lab.ok("host2", &["weft", "launch", "host1"]);
+    lab.ok(
+        "host2",
+        &["ip", "route", "add", "10.66.1.0/24", "dev", "eth0"],
+    );
     let remove = ["weft", "rmrange", "10.66.0.0/16"];
     let unknown = lab.exec("host2", &remove);
     assert!(unknown.said.contains("weft status ipam"), "{unknown:?}");
     lab.ok("host1", &["weft", "attach", "net:10.66.0.0/16", "netns:c1"]);
     let has_it = |host: &str| lab.ok(host, &["weft", "status"]).contains("10.66.0.0/16");
-    eventually("host2 knows the range", SOON, || {
-        ensure(has_it("host2"), "not yet")
+    eventually("host2 knows the range, which is in its way", SOON, || {
+        let shown = lab.ok("host2", &["weft", "status"]);
+        ensure(shown.contains("10.66.0.0/16 overlaps"), shown)
     });
     for host in ["host1", "host2"] {
         let refused = lab.exec(host, &remove);
