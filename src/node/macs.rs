@@ -19,6 +19,8 @@ use crate::state::Links;
 /// How long the host is told of MACs before whatever else there is to do gets its turn: a peer may have
 /// thousands, and each costs a call of the kernel's or two.
 const PLACEMENT_SLICE: Duration = Duration::from_millis(10);
+/// Of how many MACs in use twice the status warns; the log has all.
+const MAX_WARNINGS: usize = 8;
 
 /// MACs that the host is still to be told of.
 #[derive(Debug, Default)]
@@ -34,6 +36,11 @@ pub(super) struct Placements {
 impl Placements {
     pub(super) fn is_empty(&self) -> bool {
         self.pending.is_empty()
+    }
+
+    /// The first few warnings of MACs in use twice, as of the last review: finding them takes a walk through the table.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.told.iter().take(MAX_WARNINGS).cloned()
     }
 }
 
@@ -160,7 +167,7 @@ impl Node {
     }
 
     /// MACs that containers of several hosts were given, in words.
-    pub(super) fn macs_in_use_twice(&self) -> impl Iterator<Item = String> {
+    fn macs_in_use_twice(&self) -> impl Iterator<Item = String> {
         let nicknames = self.nicknames();
         self.peer.macs().table().contested().map(move |(_, mac, places)| {
             let hosts = places.into_iter().map(|at| {

@@ -363,6 +363,7 @@ impl Node {
         warnings.extend(self.cluster.warnings());
         warnings.extend(self.gateway_warnings());
         warnings.extend(self.service_warnings());
+        warnings.extend(self.placements.warnings());
         if !self.config.mesh.password {
             warnings.push(OPEN.to_owned());
         }

@@ -270,16 +270,17 @@ fn who_gives_one_mac_to_containers_of_two_hosts_is_told() {
     for (host, container, addr) in [("host2", "c2", "10.99.0.2"), ("host3", "c3", "10.99.0.3")] {
         lab.task(host, &["bind", container, STRANGER, "any", addr]);
     }
-    eventually("the log names both", SOON * 2, || {
-        let log = lab.ok("host1", &["cat", "/var/lib/weft/weft.log"]);
-        let mut lines = log.lines();
-        let both = |line: &str| {
-            ["host2", "host3", STRANGER]
-                .iter()
-                .all(|word| line.contains(word))
-        };
-        ensure(lines.any(both), log.clone())
-    });
+    let both = |line: &str| {
+        ["host2", "host3", STRANGER]
+            .iter()
+            .all(|word| line.contains(word))
+    };
+    for command in [["cat", "/var/lib/weft/weft.log"], ["weft", "status"]] {
+        eventually(&format!("{command:?} names both"), SOON * 2, || {
+            let shown = lab.ok("host1", &command);
+            ensure(shown.lines().any(both), &shown)
+        });
+    }
 }
 
 /// A container as it is attached.
