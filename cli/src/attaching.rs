@@ -49,6 +49,14 @@ impl Caller {
                 self.output.note(note);
             }
         }
+        if options.dns
+            && let Target::Docker(name) = &target
+            && asks_weft(&client, name).await == Some(false)
+        {
+            self.output.note(&format!(
+                "{name} asks another resolver than weft's, so it does not find the network's containers by name: create it with `docker run $(weft dns-args) …`, or after `weft setup docker --dns` and a restart of dockerd"
+            ));
+        }
         self.addresses(attached.addresses)
     }
 
@@ -152,6 +160,13 @@ impl Caller {
         }
         error
     }
+}
+
+/// Whether a container of Docker's asks weft for names; none if there is no resolver, or no telling.
+async fn asks_weft(client: &Client, container: &str) -> Option<bool> {
+    let resolver = client.network().await.ok()?.dns?;
+    let docker = Docker::open().await.ok()?;
+    weft_plugin::resolver::is_asked_by(&docker, container, resolver).await
 }
 
 /// Who has an address, in words; none if nobody says so.

@@ -26,6 +26,7 @@ pub mod names;
 pub mod network;
 mod obtain;
 pub mod proxy;
+pub mod resolver;
 pub mod runtime;
 pub mod setup;
 pub mod target;

@@ -161,8 +161,21 @@ fn containers_of_a_host_set_up_for_it_ask_weft_for_names_without_being_told() {
         bed.stop_docker("node02");
         bed.start_docker("node02");
     };
+    let is_told = |name: &str, more: &str| {
+        bed.sh(
+            "node02",
+            &format!("docker run -d --name {name} {more} {keep}"),
+        );
+        let attached = bed.on("node02", &["weft", "attach", name]);
+        assert_eq!(attached.code, Some(0), "{attached:?}");
+        bed.ok("node02", &["docker", "rm", "-f", name]);
+        attached.said.contains("asks another resolver")
+    };
+    assert!(is_told("plain", ""));
+    assert!(!is_told("chose", "$(weft dns-args)"));
     docker_anew(&["--dns"]);
     bed.sh("node02", "docker network create other");
+    assert!(!is_told("behind-dockers", "--net other"));
     // On weft, on a network of theirs that weft is no part of, on Docker's own, and by the runtime.
     for (name, more) in [
         ("on-weft", "--net weft"),

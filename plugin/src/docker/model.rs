@@ -43,6 +43,7 @@ objects! {
         name: String = "Name",
         args: Vec<String> = "Args",
         hosts_path: String = "HostsPath",
+        resolv_conf_path: PathBuf = "ResolvConfPath",
         state: Option<State> = "State",
         config: Config = "Config",
         host_config: HostConfig = "HostConfig",
@@ -70,6 +71,7 @@ objects! {
 
     struct HostConfig {
         restart_policy: RestartPolicy = "RestartPolicy",
+        dns: Vec<String> = "Dns",
     }
 
     struct RestartPolicy {

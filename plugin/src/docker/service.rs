@@ -79,6 +79,15 @@ impl Docker {
         })
     }
 
+    /// Where a container's `resolv.conf` is on the host, and the servers that it was given with `--dns`.
+    pub(crate) async fn dns_settings(
+        &self,
+        name: &str,
+    ) -> Result<(PathBuf, Vec<String>), DockerError> {
+        let found: ContainerDetails = self.details(name).read().await?;
+        Ok((found.resolv_conf_path, found.host_config.dns))
+    }
+
     /// The container called so; none if there is none.
     pub async fn service(&self, name: &str) -> Result<Option<Service>, DockerError> {
         let found = self.details(name).find::<ContainerDetails>().await?;

@@ -22,8 +22,7 @@ pub(super) fn with_resolver(
     domain: &str,
     chose_search: bool,
 ) -> Option<String> {
-    let nameservers = || text.lines().filter_map(|line| value(line, "nameserver"));
-    if nameservers().any(|server| server == EMBEDDED) {
+    if name_servers(text).any(|server| server == EMBEDDED) {
         return None;
     }
     let domain = domain.trim_end_matches('.');
@@ -49,6 +48,11 @@ pub(super) fn with_resolver(
     (fresh != text).then_some(fresh)
 }
 
+/// The servers a text says to ask.
+pub(crate) fn name_servers(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().filter_map(|line| value(line, "nameserver"))
+}
+
 /// The domains a text says to search; of several such lines the last counts (resolv.conf(5)).
 pub(crate) fn search_domains(text: &str) -> Vec<&str> {
     let value = |line| value(line, "search").or_else(|| value(line, "domain"));
@@ -62,7 +66,7 @@ fn value<'a>(line: &'a str, keyword: &str) -> Option<&'a str> {
 }
 
 /// Docker's own resolver, in containers on networks that a user made.
-const EMBEDDED: &str = "127.0.0.11";
+pub(crate) const EMBEDDED: &str = "127.0.0.11";
 
 #[cfg(test)]
 mod tests {
