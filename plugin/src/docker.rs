@@ -94,7 +94,7 @@ pub enum Event {
 #[derive(Debug, Error)]
 pub enum DockerError {
     /// There is no daemon.
-    #[error("there is no Docker on this host ({} does not exist): name the container as pid:N or netns:NAME", socket.display())]
+    #[error("dockerd is not running, or not installed ({} does not exist): start it, or name the container as pid:N or netns:NAME", socket.display())]
     Absent {
         /// Where its socket would be.
         socket: PathBuf,
@@ -444,6 +444,7 @@ mod tests {
     async fn without_docker_the_other_forms_are_named() {
         let error = Docker::open_at(Path::new("/nonexistent/docker.sock")).await;
         let error = error.unwrap_err().to_string();
+        assert!(error.starts_with("dockerd is not running"), "{error}");
         assert!(error.contains("pid:N or netns:NAME"), "{error}");
     }
 
