@@ -67,6 +67,10 @@ impl Caller {
     }
 
     async fn setup_docker_plugin(&mut self, args: &SetupDockerPluginArgs) -> Done {
+        if !args.undo {
+            let note = "setting up the plugin; Docker may take some seconds to copy the program";
+            self.output.note(note);
+        }
         let note = docker::setup_plugin(args, self.client.socket()).await?;
         self.output.note(&note);
         Ok(())
