@@ -325,3 +325,56 @@ pub(crate) fn request_error(error: RequestError) -> Failure {
         RequestError::Remove(_) => Failure::taken(error),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use weft_wire::control::RefusalReason;
+
+    use super::*;
+
+    #[test]
+    fn a_reason_comes_with_what_to_look_at() {
+        let explain = |password, target: &str, why: &str| {
+            let reasons = Reasons {
+                port: 7000,
+                password,
+            };
+            reasons.explain(Some(&target.parse().unwrap()), why)
+        };
+        let one_side = RefusalReason::PasswordOnOneSide.words();
+        let refused = "Connection refused (os error 111)";
+        for (password, why, end) in [
+            (true, one_side, "this host has one and the other has none"),
+            (false, one_side, "this host has none and the other has one"),
+            (
+                true,
+                "no answer from 192.0.2.1:6783 within 5s",
+                "is TCP port 6783 open?",
+            ),
+            (
+                true,
+                "no answer from h1 port 6783 within 5 s",
+                "is TCP port 6783 open?",
+            ),
+            (true, refused, "than ours, 7000: then name it as HOST:PORT"),
+        ] {
+            let said = explain(password, "h1", why);
+            assert!(said.starts_with(why) && said.ends_with(end), "{said}");
+        }
+        assert_eq!(explain(true, "h1:6783", refused), refused);
+    }
+
+    #[test]
+    fn a_subnet_outside_the_range_is_refused_with_both_ways_out() {
+        let [subnet, pool] = ["10.50.0.0/16", "10.32.0.0/12"].map(|text| text.parse().unwrap());
+        let failure = request_error(RequestError::OutOfPool { subnet, pool });
+        assert_eq!(
+            failure.error,
+            "10.50.0.0/16 is not in 10.32.0.0/12, the range addresses are given out of"
+        );
+        assert_eq!(
+            failure.hint.unwrap(),
+            "name one address (10.50.0.7/16), or launch with --ipalloc-range 10.50.0.0/16 as well"
+        );
+    }
+}

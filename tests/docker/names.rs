@@ -51,6 +51,13 @@ fn containers_on_the_plugins_network_have_all_their_names_on_every_host() {
     run("node01", "--name app03 --network-alias shop");
     run("node02", "--name app02 --network-alias shop");
     run("node02", "--name own --dns 192.0.2.53");
+    let too_long = "n".repeat(64);
+    run("node01", &format!("--name {too_long}"));
+    eventually("the log says what is no name in DNS", SOON, || {
+        let log = bed.ok("node01", &["cat", "/var/lib/weft/weft.log"]);
+        let says = |line: &str| line.contains("is not found by") && line.contains(&too_long);
+        ensure(log.lines().any(says), &log)
+    });
     for name in ["app01", "www", "web"] {
         resolves(&bed, "node02", name, 1);
         // By Docker's own resolver, which passes on what it does not know.

@@ -1,6 +1,11 @@
 //! What weft advises works as printed.
 
-use super::support::{Lab, Outcome, SOON, ensure, eventually, possible};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::net::UnixListener;
+use std::process::Command;
+
+use super::support::{Lab, Outcome, SOON, WEFT, ensure, eventually, possible, run, weft};
 
 /// The last piece of a message in backquotes.
 fn advised(outcome: &Outcome) -> String {
@@ -70,7 +75,7 @@ fn what_was_not_done_is_said_and_is_no_failure() {
     lab.ok("host1", &["weft", "launch"]);
     for (command, said) in [
         ("weft connect nowhere", "not yet: cannot resolve nowhere"),
-        ("weft connect host2", "not yet: "),
+        ("weft connect host2", "then name it as HOST:PORT"),
         ("weft forget elsewhere", "elsewhere was not among"),
         (
             "weft dns-remove --name none netns:c1",
@@ -102,4 +107,56 @@ fn what_was_not_done_is_said_and_is_no_failure() {
         !warnings.iter().any(|w| w.starts_with("no peer")),
         "{warnings:?}"
     );
+
+    lab.ok("host2", &["weft", "stop"]);
+    let no_udp = "nft add table inet other
+nft 'add chain inet other in { type filter hook input priority 0; }'
+nft add rule inet other in udp dport 6783 drop";
+    lab.ok("host2", &["sh", "-ec", no_udp]);
+    lab.ok("host2", &["weft", "launch", "host1"]);
+    eventually("a host that gets no datagrams warns", SOON, || {
+        let warnings = lab.report("host2").warnings;
+        let says = |w: &String| w.starts_with("host1 is not connected") && w.contains("UDP");
+        ensure(warnings.iter().any(says), format!("{warnings:?}"))
+    });
+    // A service has nothing but its log to say it in.
+    eventually("the log warns of an open network", SOON, || {
+        let log = lab.ok("host1", &["cat", "/var/lib/weft/weft.log"]);
+        ensure(log.contains("no password: "), log)
+    });
+}
+
+#[test]
+fn setting_up_the_plugin_says_so_before_it_asks_docker() {
+    let folder = tempfile::tempdir().unwrap();
+    let nowhere = format!("unix://{}/docker.sock", folder.path().display());
+    let said = run(weft(&["setup", "docker-plugin"]).env("DOCKER_HOST", nowhere)).failure(1);
+    let (first, rest) = said.split_once('\n').unwrap();
+    assert!(first.contains("setting up the plugin"), "{said}");
+    assert!(rest.contains("dockerd is not running"), "{said}");
+}
+
+#[test]
+fn who_may_not_open_the_proxy_is_told_so() {
+    if !possible() {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let proxy = folder.path().join("weft-docker.sock");
+    let _listener = UnixListener::bind(&proxy).unwrap();
+    fs::set_permissions(&proxy, Permissions::from_mode(0o600)).unwrap();
+    chown(&proxy, Some(65534), None).unwrap();
+    // Without this capability root is kept out like anybody, and still finds the program wherever it was built.
+    let mut env = Command::new("setpriv");
+    env.args(["--bounding-set=-dac_override", "--inh-caps=-dac_override"]);
+    env.args([WEFT, "env"]);
+    let said = run(env.env("WEFT_SOCKET", folder.path().join("weft.sock"))).failure(1);
+    assert!(said.contains("no permission to open"), "{said}");
+}
+
+#[test]
+fn the_usage_of_the_lab_has_options_after_the_command() {
+    let help = run(&mut weft(&["lab", "--help"])).success();
+    assert!(help.contains("weft lab <COMMAND> [OPTIONS]"), "{help}");
+    assert!(!help.contains("[COMMAND]"), "{help}");
 }

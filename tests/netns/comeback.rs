@@ -295,7 +295,7 @@ fn who_waits_for_a_full_disk_is_told_so() {
     lab.ok("host1", &["sh", "-ec", fill]);
     let launch = ["weft", "launch", "--state-dir", "/run/small/weft"];
     let said = lab.exec("host1", &launch).failure(1);
-    assert!(said.contains("No space left on device"), "{said}");
+    assert_eq!(said.matches("No space left on device").count(), 1, "{said}");
     lab.ok("host1", &["rm", "/run/small/fill"]);
     lab.ok("host1", &launch);
     lab.ok("host1", &["sh", "-ec", fill]);

@@ -27,7 +27,7 @@ fn a_peer_that_does_not_belong_is_refused_and_both_ends_say_why() {
         (
             "WEFT_PASSWORD=",
             &["--no-resume"],
-            "password on one side only",
+            "password on one side only: this host has",
         ),
         (RIGHT, &["--cluster", "other"], "other cluster"),
         (
