@@ -246,6 +246,12 @@ fn an_address_that_somebody_chose_is_served_as_ever() {
     ask_at(&lab, "host2", "169.254.67.83/5353").unwrap();
     // Containers cannot name a port.
     ask(&lab, "c2").unwrap();
+    // As systemd-networkd does with rules that it did not make.
+    lab.ok("host1", &["ip", "rule", "del", "priority", "6783"]);
+    eventually("the rule for the answers is back", SOON, || {
+        let rules = lab.ok("host1", &["ip", "rule"]);
+        ensure(rules.contains("from 198.18.0.1 lookup 6783"), rules)
+    });
 }
 
 #[test]

@@ -380,6 +380,15 @@ fn every_test_that_the_page_on_faults_names_is_there() {
     assert!(missing.is_empty(), "no such tests: {missing:?}");
 }
 
+#[test]
+fn the_service_is_started_again_however_often_it_fails() {
+    let unit = fs::read_to_string(root().join("dist/weft.service")).unwrap();
+    // systemd ignores a setting that is in another section than its own.
+    let (general, service) = unit.split_once("\n[Service]\n").unwrap();
+    assert!(general.lines().any(|l| l == "StartLimitIntervalSec=0"));
+    assert!(service.lines().any(|l| l == "Restart=on-failure"));
+}
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }

@@ -175,4 +175,20 @@ mod tests {
         );
         assert_eq!(said["level"], "error");
     }
+
+    #[test]
+    fn a_checkpoint_is_refused_only_to_a_container_that_wants_the_network() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let restore = |cidr: &str| {
+            let config = serde_json::json!({
+                "linux": { "namespaces": [{ "type": "network" }] },
+                "process": { "env": [format!("WEFT_CIDR={cidr}")] },
+            });
+            fs::write(dir.path().join("config.json"), config.to_string()).unwrap();
+            let arguments = ["restore", "--bundle", dir.path().to_str().unwrap(), "c1"];
+            prepare(&RuncCommand::parse(&arguments.map(OsString::from)))
+        };
+        assert_eq!(restore("net:default").unwrap_err().to_string(), CHECKPOINT);
+        restore("none").unwrap();
+    }
 }

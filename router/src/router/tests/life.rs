@@ -428,6 +428,20 @@ fn the_same_seeds_give_the_same_bytes() {
 }
 
 #[test]
+fn a_router_put_back_with_its_memory_sends_other_bytes_once_it_is_stirred() {
+    let run = |fresh: u8| {
+        let mut net = Net::of(2);
+        net.nodes[0].router.stir([fresh; 32]);
+        net.connect(0, "n1");
+        net.run_secs(5);
+        assert!(net.established(0, 1));
+        net.trace
+    };
+    assert!(run(1) == run(1), "something else than the stirring differs");
+    assert!(run(1) != run(2), "what is stirred in makes no difference");
+}
+
+#[test]
 fn at_rest_a_router_wakes_a_few_times_in_a_second_and_says_why() {
     let mut net = Net::of(4);
     net.gossip_addresses();
