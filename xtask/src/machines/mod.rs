@@ -315,6 +315,9 @@ impl<'a> Site<'a> {
     fn install(&mut self) -> Result<(), String> {
         self.on_all(|site, machine| {
             site.by_readme(machine, "systemctl enable --now weft")?;
+            // Machines that are all open would reach each other too.
+            machine.sh("weft report --format '{{router.encryption}}' | grep -x enabled")?;
+            machine.sh("stat -c %a /etc/default/weft | grep -x 600")?;
             site.by_readme(machine, "weft setup docker")?;
             let number = machine.name.trim_start_matches('h');
             // What people rely on after a reboot.
