@@ -28,6 +28,10 @@ fn a_full_disk_holds_up_addresses_alone_and_they_come_when_there_is_room() {
             .iter()
             .any(|text| text.contains("cannot be written"))
     };
+    // Nor does a peer that comes back meanwhile wait for this disk.
+    lab.ok("host1", &["weft", "stop"]);
+    lab.ok("host1", &["weft", "launch", "host2"]);
+    lab.pings("c1", "c2", SOON);
     assert!(warns(&lab));
 
     lab.ok("host2", &["ip", "netns", "add", "more"]);
