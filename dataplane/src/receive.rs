@@ -67,8 +67,10 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket) {
             continue;
         }
         let comes_alone = waits && is_one_short(inbox.trains());
+        // Once for all: reading the clock is a system call on some machines, and without GRO each datagram is a train.
+        let now = Instant::now();
         for (train, datagrams) in inbox.trains() {
-            this.train(train, datagrams, receivers.lookup(), &mut forwarding);
+            this.train(train, datagrams, receivers.lookup(), &mut forwarding, now);
         }
         let at_once = alone && comes_alone;
         this.delivery.end_receive(at_once, forwarding.load());
@@ -89,10 +91,10 @@ impl Loop<'_> {
         datagrams: &mut [u8],
         mut receivers: Lookup<'_>,
         forwarding: &mut Snapshot<'_>,
+        now: Instant,
     ) {
         // An empty datagram is none that a peer sends.
         let datagrams = datagrams.chunks_mut(train.size.max(1));
-        let now = Instant::now();
         let counters = &self.shared.counters;
         add(&counters.datagrams_received, datagrams.len());
         for datagram in datagrams {
