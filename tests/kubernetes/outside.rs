@@ -22,6 +22,10 @@ pub(crate) fn join(cluster: &Cluster) -> String {
     bed.start_docker(DOCKER);
     images::load_busybox(&bed, DOCKER, "docker");
     podman::install(&bed, PODMAN);
+    eventually("Docker has the network", SOON, || {
+        let found = bed.on(DOCKER, &["docker", "network", "inspect", "weft"]);
+        ensure(found.code == Some(0), found.said)
+    });
     let container = format!("{BUSYBOX} sleep infinity");
     let run = "run -d --net weft --name";
     bed.sh(
