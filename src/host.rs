@@ -101,7 +101,7 @@ impl Host {
             .pools()
             .map(|pool| convert::api_cidr(&pool))
             .collect();
-        // A socket takes one dump at a time, and the first look comes while the links are being made.
+        // A socket of its own, so that nobody waits while a large routing table is read.
         let overlaps = Overlaps::watch(Netlink::new()?, &links.bridge, pools.clone());
         let mut host = Self {
             subnets: Subnets::watch(netlink.clone()).await,

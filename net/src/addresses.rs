@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
 use nix::errno::Errno;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
@@ -149,11 +148,8 @@ impl Netlink {
 
     /// All addresses of this host, each with what is left of its time.
     pub(crate) async fn host_addresses(&self) -> Result<Vec<HostAddress>, NetlinkError> {
-        let request = self.handle().address().get().execute();
-        let messages: Vec<AddressMessage> = request
-            .try_collect()
-            .await
-            .to(|| "list addresses".to_owned())?;
+        let messages = self.dump(|ask| ask.address().get().execute());
+        let messages = messages.await.to(|| "list addresses".to_owned())?;
         let address = |message: &AddressMessage| {
             let (addr, prefix) = cidr_of(message)?;
             let times =
@@ -170,10 +166,7 @@ impl Netlink {
     }
 
     async fn addresses_of(&self, index: u32) -> Result<Vec<AddressMessage>, NetlinkError> {
-        let request = self.handle().address().get().set_link_index_filter(index);
-        request
-            .execute()
-            .try_collect()
+        self.dump(|ask| ask.address().get().set_link_index_filter(index).execute())
             .await
             .to(|| "list addresses".to_owned())
     }
@@ -283,11 +276,8 @@ impl Netlink {
             true => RouteMessageBuilder::<Ipv4Addr>::new().build(),
             false => RouteMessageBuilder::<Ipv6Addr>::new().build(),
         };
-        let routes = self.handle().route().get(wanted).execute();
-        routes
-            .try_collect()
-            .await
-            .to(|| "list the routes".to_owned())
+        let routes = self.dump(|ask| ask.route().get(wanted).execute());
+        routes.await.to(|| "list the routes".to_owned())
     }
 
     /// All unicast IPv4 routes of a table.
@@ -306,9 +296,9 @@ impl Netlink {
             true => IpVersion::V4,
             false => IpVersion::V6,
         };
-        let rules = self.handle().rule().get(family).execute();
+        let rules = self.dump(|ask| ask.rule().get(family).execute());
         let action = || "list the routing rules".to_owned();
-        or_none(rules.try_collect().await.to(action))
+        or_none(rules.await.to(action))
     }
 
     pub(crate) async fn del_rule(&self, rule: RuleMessage) -> Result<(), NetlinkError> {

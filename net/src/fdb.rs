@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::StreamExt;
 use nix::errno::Errno;
 use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::neighbour::{
@@ -173,13 +173,11 @@ pub(crate) async fn all(
     netlink: &Netlink,
     action: impl FnOnce() -> String,
 ) -> Result<Vec<NeighbourMessage>, NetlinkError> {
-    let request = netlink
-        .handle()
-        .neighbours()
-        .get()
-        .set_address_family(AddressFamily::Bridge);
-    let entries = request.execute().try_collect().await;
-    entries.to(action)
+    let entries = netlink.dump(|ask| {
+        let request = ask.neighbours().get();
+        request.set_address_family(AddressFamily::Bridge).execute()
+    });
+    entries.await.to(action)
 }
 
 /// Whether an entry was put there by somebody.

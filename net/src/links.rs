@@ -326,8 +326,8 @@ impl Netlink {
     }
 
     pub(crate) async fn all_links(&self) -> Result<Vec<LinkMessage>, NetlinkError> {
-        let links = self.handle().link().get().execute();
-        links.try_collect().await.to(|| "list the links".to_owned())
+        let links = self.dump(|ask| ask.link().get().execute());
+        links.await.to(|| "list the links".to_owned())
     }
 
     pub(crate) async fn link(&self, name: &str) -> Result<LinkMessage, NetlinkError> {

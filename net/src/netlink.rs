@@ -5,9 +5,12 @@
 //! where something can be done about it, what that is.
 
 use std::io;
+use std::sync::Arc;
 
+use futures_util::{TryStream, TryStreamExt};
 use nix::errno::Errno;
 use thiserror::Error;
+use tokio::sync::Mutex;
 
 /// A netlink socket. Clones share it; it closes with the last one.
 ///
@@ -15,6 +18,8 @@ use thiserror::Error;
 #[derive(Debug, Clone)]
 pub struct Netlink {
     handle: rtnetlink::Handle,
+    /// Held during a dump: the kernel refuses a second one on the same socket with `EBUSY`.
+    dumping: Arc<Mutex<()>>,
 }
 
 /// Why the kernel did not do what was asked.
@@ -53,11 +58,21 @@ impl Netlink {
     pub fn new() -> Result<Self, NetlinkError> {
         let (connection, handle, _) = rtnetlink::new_connection().map_err(NetlinkError::Open)?;
         tokio::spawn(connection);
-        Ok(Self { handle })
+        let dumping = Arc::default();
+        Ok(Self { handle, dumping })
     }
 
     pub(crate) fn handle(&self) -> &rtnetlink::Handle {
         &self.handle
+    }
+
+    /// All entries of one of the kernel's tables, which `request` asks for when it is this dump's turn.
+    pub(crate) async fn dump<S: TryStream>(
+        &self,
+        request: impl FnOnce(&rtnetlink::Handle) -> S,
+    ) -> Result<Vec<S::Ok>, S::Error> {
+        let _turn = self.dumping.lock().await;
+        request(&self.handle).try_collect().await
     }
 }
 
@@ -151,6 +166,22 @@ mod tests {
         let text = error.to_string();
         assert!(text.starts_with("cannot add the link weft: Operation not permitted; "));
         assert!(text.contains("CAP_NET_ADMIN"), "{text}");
+    }
+
+    #[test]
+    fn tasks_that_share_a_socket_list_tables_at_the_same_time() {
+        testing::in_namespace(async |netlink, _| {
+            // More than one read takes.
+            for number in 0..100 {
+                netlink.add_bridge(&format!("b{number}")).await.unwrap();
+            }
+            // It asks after the first request is sent, and before the answer is read.
+            let other = netlink.clone();
+            let second = async { tokio::spawn(async move { other.all_routes(true).await }).await };
+            let (links, routes) = tokio::join!(netlink.all_links(), second);
+            assert!(links.unwrap().len() > 100);
+            routes.unwrap().unwrap();
+        });
     }
 
     #[test]
