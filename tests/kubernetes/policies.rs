@@ -28,13 +28,25 @@ pub(crate) fn all_hold(cluster: &Cluster) -> String {
     };
     let addresses: Vec<Vec<String>> = PLACES.iter().map(address).collect();
     let begin = Instant::now();
-    let cases = cases(&addresses);
+    let count = try_cases(cluster, &addresses);
+    trust(cluster, "10.88.0.0/24");
+    try_cases(cluster, &addresses);
+    trust(cluster, "");
+    cluster.kubectl("delete networkpolicy case");
+    cluster.kubectl("delete pod -l case --wait=false");
+    cluster.kubectl("delete namespace shop --wait=false");
+    let took = begin.elapsed().as_secs_f64();
+    format!(
+        ": {count} cases through the router and through the kernel in {took:.0} s, 90 verdicts each"
+    )
+}
+
+/// Applies each case and waits for its verdicts; says how many there were.
+fn try_cases(cluster: &Cluster, addresses: &[Vec<String>]) -> usize {
+    let mut cases = cases(addresses);
     // This release drops the end of a range unread.
-    let known = cases
-        .iter()
-        .filter(|case| !case.spec.to_string().contains("endPort"));
-    let mut count = 0;
-    for case in known {
+    cases.retain(|case| !case.spec.to_string().contains("endPort"));
+    for case in &cases {
         let policy = json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
             "metadata": { "name": "case", "namespace": "default" }, "spec": case.spec,
@@ -42,17 +54,27 @@ pub(crate) fn all_hold(cluster: &Cluster) -> String {
         cluster.apply(&policy.to_string());
         let expected = case.expected();
         eventually(case.words, SOON, || {
-            let reached = reached(cluster, &addresses);
+            let reached = reached(cluster, addresses);
             let differs: Vec<_> = reached.symmetric_difference(&expected).collect();
             ensure(differs.is_empty(), format!("{}: {differs:?}", case.spec))
         });
-        count += 1;
     }
-    cluster.kubectl("delete networkpolicy case");
-    cluster.kubectl("delete pod -l case --wait=false");
-    cluster.kubectl("delete namespace shop --wait=false");
-    let took = begin.elapsed().as_secs_f64();
-    format!(": {count} cases in {took:.0} s, 90 verdicts each")
+    cases.len()
+}
+
+/// Has the kernel carry frames between the nodes if they are in this subnet, and the routers if there is none.
+fn trust(cluster: &Cluster, subnet: &str) {
+    for node in &cluster.nodes {
+        cluster.weft(node, format!("set trusted-subnets {subnet}").trim());
+    }
+    for node in &cluster.nodes {
+        eventually("frames go that way", SOON, || {
+            let status = cluster.weft(node, "status connections");
+            let by_kernel = status.matches(" fastdp ").count();
+            let wanted = if subnet.is_empty() { 0 } else { 2 };
+            ensure(by_kernel == wanted, status)
+        });
+    }
 }
 
 fn pod(place: &Place) -> Value {
