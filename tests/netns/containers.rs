@@ -130,7 +130,7 @@ fn what_cannot_be_attached_is_refused_in_words_that_help() {
         (&["attach", "netns:nobody"], "`ip netns add nobody`"),
         (&["attach", "netns:/run/nobody"], "/run/nobody"),
         (&["attach", "pid:999999"], "999999"),
-        (&["attach", "nobody"], "Docker"),
+        (&["attach", "nobody"], "dockerd is not running"),
         // The peer whose container has it is named.
         (&["attach", &taken, "netns:c2"], &holder),
         (&["attach", "net:127.0.0.0/24", "netns:c2"], "127.0.0.0/24"),
