@@ -1,6 +1,6 @@
 //! Whom a container of Docker's asks for names.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Read;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::OpenOptionsExt;
@@ -12,7 +12,7 @@ use weft_api::values::decoded;
 
 use crate::docker::Docker;
 use crate::runtime::resolv_conf::{EMBEDDED, name_servers};
-use crate::setup::DAEMON_JSON;
+use crate::setup::{DAEMON_JSON, settings};
 
 /// How much of a `resolv.conf` is read: the container may have made it as long as it likes.
 const MAX_READ: u64 = 64 * 1024;
@@ -21,8 +21,7 @@ const MAX_READ: u64 = 64 * 1024;
 pub async fn is_asked_by(docker: &Docker, container: &str, resolver: Ipv4Addr) -> Option<bool> {
     let (resolv_conf, chosen) = docker.dns_settings(container).await.ok()?;
     let text = beginning(&resolv_conf)?;
-    let daemon = fs::read(DAEMON_JSON).unwrap_or_default();
-    let daemon = serde_json::from_slice(&daemon).unwrap_or_default();
+    let daemon = settings(Path::new(DAEMON_JSON));
     Some(asks(&resolver.to_string(), &text, &chosen, &daemon))
 }
 
@@ -54,6 +53,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_daemons_servers_are_found_in_a_file_that_windows_saved() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "\u{feff}{ \"dns\": [\"169.254.67.83\"] }\r\n").unwrap();
+        let (text, daemon) = (format!("nameserver {EMBEDDED}\n"), settings(file.path()));
+        assert!(asks("169.254.67.83", &text, &[], &daemon));
+    }
 
     #[test]
     fn a_resolver_is_asked_directly_or_through_dockers_own() {

@@ -22,6 +22,7 @@ use crate::proxy::RUNTIME;
 use crate::runtime::NAME;
 
 use file::File;
+pub(crate) use file::settings;
 use resolver::Note;
 pub use resolver::{Resolver, domains_of_host, servers_of_host};
 pub use users::users_of_runtime;

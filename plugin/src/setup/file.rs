@@ -83,7 +83,7 @@ impl File {
 
 /// The text of a file in whatever encoding its first bytes name, as dockerd reads it since version 23; none if there
 /// is no file. It is written in UTF-8, which all versions read.
-pub(super) fn read(path: &Path) -> io::Result<Option<String>> {
+fn read(path: &Path) -> io::Result<Option<String>> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read?,
@@ -100,6 +100,12 @@ pub(super) fn read(path: &Path) -> io::Result<Option<String>> {
     };
     let odd = || io::Error::other("it is not UTF-8: save it in that encoding");
     text.ok_or_else(odd).map(Some)
+}
+
+/// What a `daemon.json` says, for those who only look; null if there is none, or it cannot be read.
+pub(crate) fn settings(path: &Path) -> Value {
+    let text = read(path).ok().flatten().unwrap_or_default();
+    serde_json::from_str(&text).unwrap_or_default()
 }
 
 pub(super) fn beside(path: &Path, suffix: &str) -> PathBuf {

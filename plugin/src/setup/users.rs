@@ -7,16 +7,14 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
+use super::file::settings;
 use crate::proxy::{Daemon, RUNTIME};
 
 /// The names of all containers with weft's runtime, whether they run or not. `config` is dockerd's configuration, which
 /// may say where it keeps them.
 pub async fn users_of_runtime(config: &Path, daemon: &Daemon) -> Vec<String> {
     let said = daemon.root().await.ok().flatten();
-    let root = said.or_else(|| {
-        let config: Value = serde_json::from_str(&super::file::read(config).ok()??).ok()?;
-        Some(PathBuf::from(config["data-root"].as_str()?))
-    });
+    let root = said.or_else(|| settings(config)["data-root"].as_str().map(PathBuf::from));
     users_in(&root.unwrap_or_else(|| PathBuf::from(USUAL)))
 }
 
