@@ -34,6 +34,7 @@ impl Cluster {
             nodes: (1..=nodes).map(|number| format!("n{number}")).collect(),
         };
         cluster.measure_plugins();
+        cluster.allow_dual_stack();
         cluster.script(&["up", &nodes.to_string()]).success();
         for node in &cluster.nodes {
             // The API server's address as a service leads nowhere without.
@@ -60,6 +61,19 @@ impl Cluster {
             config.push_str("[metrics]\n  address = \"127.0.0.1:1338\"\n");
             fs::write(file, config).unwrap();
         }
+    }
+
+    /// Has pods report an address of each family, which this release does only behind a feature gate.
+    fn allow_dual_stack(&self) {
+        let file = self.folder.join("kube.sh");
+        let mut script = fs::read_to_string(&file).unwrap();
+        for program in ["$BIN/kube-apiserver", "$BIN/kubelet"] {
+            let gated = format!("{program} --feature-gates=IPv6DualStack=true --");
+            if !script.contains(&gated) {
+                script = script.replace(&format!("{program} --"), &gated);
+            }
+        }
+        fs::write(file, script).unwrap();
     }
 
     fn script(&self, args: &[&str]) -> Outcome {

@@ -13,7 +13,7 @@ const COUNT: usize = 200;
 /// How long a busy machine may take for all of them.
 const PODS_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// Each gets an address of its own, and gives it back. Says how long the plugins took, which is mostly the wait for a
+/// Each gets its own address of both families, and gives them back. Says how long the plugins took, which is mostly the wait for a
 /// processor.
 pub(crate) fn come_and_go(cluster: &Cluster) -> String {
     let nodes = ["n1", "n2"];
@@ -28,14 +28,15 @@ pub(crate) fn come_and_go(cluster: &Cluster) -> String {
         let pods = cluster.get("pods -l crowd");
         let pods = pods["items"].as_array().unwrap().iter();
         let running = pods.filter(|pod| pod["status"]["phase"] == "Running");
-        let addresses = running.filter_map(|pod| Some(pod["status"]["podIP"].as_str()?.to_owned()));
+        let addresses = running.filter_map(|pod| pod["status"]["podIPs"].as_array());
+        let addresses = addresses.flatten().map(|address| address["ip"].to_string());
         let addresses: Vec<String> = addresses.collect();
-        ensure(addresses.len() == COUNT, addresses.len())?;
+        ensure(addresses.len() == 2 * COUNT, addresses.len())?;
         Ok::<_, String>(addresses)
     });
     let up = begin.elapsed().as_secs_f64();
     let different: BTreeSet<&String> = addresses.iter().collect();
-    assert_eq!(different.len(), COUNT, "an address is there twice");
+    assert_eq!(different.len(), 2 * COUNT, "an address is there twice");
     let mut took: Vec<(f64, u64)> = Vec::new();
     for (node, before) in nodes.iter().zip(&calls) {
         for ((limit, count), (_, old)) in self::calls(cluster, node).into_iter().zip(before) {

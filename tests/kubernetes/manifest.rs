@@ -1,10 +1,13 @@
 //! The manifest under test, as somebody would adapt it to this cluster.
 
-/// What `dist/kubernetes.yaml` says, with the addresses that kube-proxy takes for those of pods. Nodes have `/var/lib` in
-/// common here, but for some folders.
+/// The pods' addresses: the IPv4 range that kube-proxy knows, and one of IPv6.
+pub(crate) const RANGES: &str = "10.244.0.0/16,fd57:1::/64";
+
+/// What `dist/kubernetes.yaml` says, with those ranges. Nodes have `/var/lib` in common here, but for some folders.
 pub(crate) fn manifest() -> String {
+    let ranges = format!("value: {RANGES}");
     let changes = [
-        ("value: 10.32.0.0/12", "value: 10.244.0.0/16"),
+        ("value: 10.32.0.0/12", ranges.as_str()),
         ("path: /var/lib/weft,", "path: /var/lib/cni/weft,"),
         // This release does not know it yet.
         ("appArmorProfile: { type: Unconfined }", ""),

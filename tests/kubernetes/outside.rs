@@ -4,6 +4,7 @@ use super::bed::Bed;
 use super::cluster::Cluster;
 use super::command::{Outcome, SOON, ensure, eventually, run, words};
 use super::images::{self, BUSYBOX};
+use super::manifest::RANGES;
 use super::podman;
 
 /// The password of the network.
@@ -16,7 +17,7 @@ pub(crate) fn join(cluster: &Cluster) -> String {
     let bed = Bed::bare(2);
     for (host, address) in [(DOCKER, "10.88.0.11"), (PODMAN, "10.88.0.12")] {
         plug_in(&bed, host, address);
-        let launch = "weft launch --ipalloc-range 10.244.0.0/16 10.88.0.1";
+        let launch = format!("weft launch --ipalloc-range {RANGES} 10.88.0.1");
         bed.sh(host, &format!("WEFT_PASSWORD={PASSWORD} {launch}"));
     }
     bed.start_docker(DOCKER);

@@ -11,6 +11,9 @@ use super::cluster::{Cluster, LONG};
 use super::command::{SOON, ensure, eventually};
 use super::pods::IMAGE;
 
+/// Where a pod's IPv4 and IPv6 address are in its list.
+const FAMILIES: [usize; 2] = [0, 1];
+
 /// Policies mean for pods what they mean for plain containers.
 pub(crate) fn all_hold(cluster: &Cluster) -> String {
     cluster.kubectl("create namespace shop");
@@ -24,7 +27,11 @@ pub(crate) fn all_hold(cluster: &Cluster) -> String {
     }
     let address = |place: &Place| {
         let pod = cluster.get(&format!("pod -n {} {}", place.namespace, place.name));
-        vec![pod["status"]["podIP"].as_str().unwrap().to_owned()]
+        let both = &pod["status"]["podIPs"];
+        let of = |family: usize| both[family]["ip"].as_str().map(str::to_owned);
+        FAMILIES
+            .map(|family| of(family).expect("an address of each family"))
+            .to_vec()
     };
     let addresses: Vec<Vec<String>> = PLACES.iter().map(address).collect();
     let begin = Instant::now();
@@ -37,7 +44,7 @@ pub(crate) fn all_hold(cluster: &Cluster) -> String {
     cluster.kubectl("delete namespace shop --wait=false");
     let took = begin.elapsed().as_secs_f64();
     format!(
-        ": {count} cases through the router and through the kernel in {took:.0} s, 90 verdicts each"
+        ": {count} cases through the router and through the kernel in {took:.0} s, 90 verdicts each for IPv4 and for IPv6"
     )
 }
 
@@ -53,11 +60,17 @@ fn try_cases(cluster: &Cluster, addresses: &[Vec<String>]) -> usize {
         });
         cluster.apply(&policy.to_string());
         let expected = case.expected();
-        eventually(case.words, SOON, || {
-            let reached = reached(cluster, addresses);
-            let differs: Vec<_> = reached.symmetric_difference(&expected).collect();
-            ensure(differs.is_empty(), format!("{}: {differs:?}", case.spec))
-        });
+        for family in FAMILIES {
+            eventually(case.words, SOON, || {
+                let reached = reached(cluster, addresses, family);
+                let differs: Vec<_> = reached.symmetric_difference(&expected).collect();
+                let (spec, like) = (&case.spec, &addresses[0][family]);
+                ensure(
+                    differs.is_empty(),
+                    format!("{spec}, at addresses like {like}: {differs:?}"),
+                )
+            });
+        }
     }
     cases.len()
 }
@@ -100,12 +113,12 @@ fn pod(place: &Place) -> Value {
 }
 
 /// Who reaches whom: `c1 c3 tcp 7001`. All ask at once.
-fn reached(cluster: &Cluster, addresses: &[Vec<String>]) -> BTreeSet<String> {
+fn reached(cluster: &Cluster, addresses: &[Vec<String>], family: usize) -> BTreeSet<String> {
     thread::scope(|scope| {
         let asking = PLACES.iter().map(|from| {
             let others = { PLACES.iter().zip(addresses) }.filter(|(to, _)| to.name != from.name);
             let questions: String = others
-                .map(|(to, addresses)| questions(from, to, &addresses[0]))
+                .map(|(to, addresses)| questions(from, to, &addresses[family]))
                 .collect();
             let line = format!("{questions} wait");
             scope.spawn(move || cluster.inside_of(from.namespace, from.name, &line))
