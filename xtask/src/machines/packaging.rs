@@ -17,7 +17,9 @@ impl Site<'_> {
         let last = self.machines.last().ok_or("there are no machines")?;
         last.put(&self.project.join("Dockerfile"), "weft/")?;
         // The image that the Dockerfile begins with, of the machine's own files: no registry is there.
-        last.sh("tar -C / -c bin sbin lib lib64 usr/bin usr/sbin usr/lib64 usr/lib/x86_64-linux-gnu etc 2>/dev/null | \
+        // Without Docker's own programs, which an emulated processor takes minutes to hash.
+        last.sh("tar -C / -c --exclude 'usr/*bin/docker*' --exclude 'usr/bin/containerd*' --exclude usr/bin/ctr \
+                 bin sbin lib lib64 usr/bin usr/sbin usr/lib64 usr/lib/x86_64-linux-gnu etc 2>/dev/null | \
                  docker import - debian:bookworm-slim")?;
         last.sh("systemctl disable --now weft")?;
         self.by_readme(last, RUN_IMAGE).map(drop)
