@@ -23,7 +23,9 @@ use weft_wire::control::{Control, Hello, Preamble, Refusal, RefusalReason, Route
 use weft_wire::message::{
     FloodHeader, FragmentHeader, Heartbeat, LOSS_MESSAGE, Message, Probe, UnicastHeader,
 };
-use weft_wire::packet::{Counter, Header, OVERHEAD, PieceHeader, ReceiverIndex, TAG_LEN};
+use weft_wire::packet::{
+    Counter, Header, OVERHEAD, ParityHeader, PieceHeader, ReceiverIndex, TAG_LEN,
+};
 use weft_wire::relayed::{Part, Relayed};
 use weft_wire::{Network, Nickname, PeerName, PeerUid};
 
@@ -92,6 +94,9 @@ pub fn packet(data: &[u8]) {
     if let Some((header, piece)) = PieceHeader::parse(data) {
         assert_eq!([&header.emit()[..], piece].concat(), data);
     }
+    if let Some((header, parity)) = ParityHeader::parse(data) {
+        assert_eq!([&header.emit()[..], parity].concat(), data);
+    }
     let mut session = RecvSession::new(Suite::Aes256Gcm, &[7; 32]);
     assert!(
         session.open(&mut data.to_vec()).is_err(),
@@ -107,15 +112,20 @@ fn packet_corpus() -> Vec<Vec<u8>> {
     let piece = PieceHeader {
         receiver: ReceiverIndex(7),
         piece: FragmentHeader {
-            index: 1,
+            index: 0,
             count: 3,
             size: 40,
             number: 9,
         },
     };
+    let parity = ParityHeader {
+        first: piece,
+        last_len: 39,
+    };
     vec![
         [&header.emit()[..], &[0; TAG_LEN + 40]].concat(),
         [&piece.emit()[..], &[0; 40]].concat(),
+        [&parity.emit()[..], &[0; 40]].concat(),
     ]
 }
 

@@ -281,6 +281,11 @@ fn data_path(registry: &mut Registry, counters: &Counters) {
             &counters.frames_reassembled,
         ),
         (
+            "pieces_repaired",
+            "Lost datagrams that were rebuilt from parity",
+            &counters.pieces_repaired,
+        ),
+        (
             "trains_refused",
             "Times datagrams meant for one system call had to be sent one by one",
             &counters.gso_fallbacks,

@@ -10,12 +10,23 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 pub struct Activity {
     sent: AtomicBool,
     received: AtomicBool,
-    /// Checks until packets may go in pieces again.
+    /// Checks until the path counts as lossless again.
     lossy: AtomicU8,
 }
 
-/// How many checks long a path that lost a packet in pieces gets none: at two a second, half a minute. So a path that
-/// loses datagrams now and then costs its connections hardly more than those.
+/// How large TCP super-frames go over a path. Each loss that the neighbour reports moves it one down this list, and
+/// each [`LOSSY_CHECKS`] without one moves it up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sending {
+    /// Sealed once, in pieces.
+    Whole,
+    /// The same, followed by a parity piece.
+    WithParity,
+    /// Frame by frame, so that a lost datagram costs nothing else.
+    Segmented,
+}
+
+/// At two checks a second, half a minute.
 const LOSSY_CHECKS: u8 = 60;
 
 impl Activity {
@@ -31,12 +42,20 @@ impl Activity {
 
     /// The neighbour missed some pieces of a packet.
     pub(super) fn note_loss(&self) {
-        self.lossy.store(LOSSY_CHECKS, Ordering::Relaxed);
+        let checks = match self.sending() {
+            Sending::Whole => LOSSY_CHECKS,
+            Sending::WithParity | Sending::Segmented => 2 * LOSSY_CHECKS,
+        };
+        self.lossy.store(checks, Ordering::Relaxed);
     }
 
-    /// Whether the path lost pieces lately.
-    pub(super) fn is_lossy(&self) -> bool {
-        self.lossy.load(Ordering::Relaxed) > 0
+    /// What suits the losses of late.
+    pub(super) fn sending(&self) -> Sending {
+        match self.lossy.load(Ordering::Relaxed) {
+            0 => Sending::Whole,
+            1..=LOSSY_CHECKS => Sending::WithParity,
+            _ => Sending::Segmented,
+        }
     }
 
     /// Whether the neighbour sent anything since the last call; `None` if no frames were sent to it.
@@ -69,15 +88,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_that_lost_pieces_is_lossy_for_a_while() {
+    fn losses_bring_parity_and_then_segments_each_for_a_while() {
         let activity = Activity::default();
-        assert!(!activity.is_lossy());
+        assert_eq!(activity.sending(), Sending::Whole);
         activity.note_loss();
-        for _ in 0..LOSSY_CHECKS {
-            assert!(activity.is_lossy());
-            activity.take();
+        assert_eq!(activity.sending(), Sending::WithParity);
+        activity.note_loss();
+        for expected in [Sending::Segmented, Sending::WithParity] {
+            for _ in 0..LOSSY_CHECKS {
+                assert_eq!(activity.sending(), expected);
+                activity.take();
+            }
         }
-        assert!(!activity.is_lossy());
+        assert_eq!(activity.sending(), Sending::Whole);
     }
 
     #[test]

@@ -9,11 +9,12 @@ use std::sync::atomic::Ordering;
 
 use weft_net::datagrams::{MAX_TRAIN, MAX_TRAIN_BYTES, send_train};
 use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::fragment::Split;
+use weft_router::frames::fragment::{Split, write_parity};
 use weft_router::frames::offload::Segmenter;
 use weft_wire::message::{FRAGMENT_LEN, UNICAST_LEN, UnicastHeader};
-use weft_wire::packet::{HEADER_LEN, Header, OVERHEAD, PieceHeader, TAG_LEN};
+use weft_wire::packet::{HEADER_LEN, Header, OVERHEAD, ParityHeader, PieceHeader};
 
+use super::activity::Sending;
 use super::{BUFFER, Egress, Report, Shared, add};
 
 /// Datagrams that wait to be sent together.
@@ -105,25 +106,35 @@ impl Batch {
         len: usize,
         write: impl FnOnce(&mut [u8]),
     ) {
-        let datagram_len = len + OVERHEAD;
-        if !self.takes(egress, datagram_len) {
+        self.put_datagram(shared, egress, len + OVERHEAD, |datagram| {
+            if let Some(message) = datagram.get_mut(HEADER_LEN..HEADER_LEN + len) {
+                write(message);
+            }
+            egress.session.seal(datagram)
+        });
+    }
+
+    /// Adds a datagram of `len` bytes, unless `write` fails.
+    fn put_datagram(
+        &mut self,
+        shared: &Shared,
+        egress: &Arc<Egress>,
+        len: usize,
+        write: impl FnOnce(&mut [u8]) -> Result<(), DropReason>,
+    ) {
+        if !self.takes(egress, len) {
             self.flush(shared);
         }
-        let end = self.len + datagram_len;
-        let Some(datagram) = self.buffer.get_mut(self.len..end) else {
-            return shared.counters.drop(DropReason::MalformedFrame, 1);
-        };
-        if let Some(message) = datagram.get_mut(HEADER_LEN..datagram_len - TAG_LEN) {
-            write(message);
-        }
-        if let Err(reason) = egress.session.seal(datagram) {
+        let end = self.len + len;
+        let datagram = self.buffer.get_mut(self.len..end);
+        if let Err(reason) = datagram.ok_or(DropReason::MalformedFrame).and_then(write) {
             return shared.counters.drop(reason, 1);
         }
         if self.count == 0 {
-            self.size = datagram_len;
+            self.size = len;
             self.to = Some(egress.clone());
         }
-        self.closed = datagram_len < self.size;
+        self.closed = len < self.size;
         self.count += 1;
         self.len = end;
     }
@@ -174,7 +185,7 @@ impl Batch {
         }
     }
 
-    /// Seals a packet as a whole and sends it in pieces.
+    /// Seals a packet as a whole and sends it in pieces, over a lossy path with their parity.
     pub(super) fn push_packet(
         &mut self,
         shared: &Shared,
@@ -191,27 +202,45 @@ impl Batch {
         };
         let sealed = packet.get(HEADER_LEN..).unwrap_or_default();
         // No key seals so many that this would not hold.
-        for (piece, at) in split.pieces(counter.0 as u32) {
-            let bytes = sealed.get(at).unwrap_or_default();
-            let len = HEADER_LEN + bytes.len();
-            if self.count == MAX_TRAIN || self.len + len > MAX_TRAIN_BYTES {
-                self.flush(shared);
-            }
-            if self.count == 0 {
-                self.size = len;
-                self.to = Some(egress.clone());
-            }
-            let end = self.len + len;
-            if let Some(room) = self.buffer.get_mut(self.len..end)
-                && let Some((head, rest)) = room.split_first_chunk_mut::<HEADER_LEN>()
-            {
-                *head = PieceHeader { receiver, piece }.emit();
-                rest.copy_from_slice(bytes);
-            }
-            self.count += 1;
-            self.len = end;
+        let pieces = || split.pieces(counter.0 as u32);
+        for (piece, at) in pieces() {
+            let (head, bytes) = (
+                PieceHeader { receiver, piece }.emit(),
+                sealed.get(at).unwrap_or_default(),
+            );
+            self.put_piece(shared, egress, head, bytes.len(), |room| {
+                room.copy_from_slice(bytes)
+            });
+        }
+        if egress.activity.sending() == Sending::WithParity
+            && let Some((piece, at)) = pieces().next()
+        {
+            let (first, last_len) = (PieceHeader { receiver, piece }, split.last_len());
+            let head = ParityHeader { first, last_len }.emit();
+            self.put_piece(shared, egress, head, at.len(), |room| {
+                write_parity(sealed, room)
+            });
         }
         self.flush(shared);
+    }
+
+    /// Adds a datagram of a clear header and `len` bytes, which `write` writes.
+    fn put_piece(
+        &mut self,
+        shared: &Shared,
+        egress: &Arc<Egress>,
+        header: [u8; HEADER_LEN],
+        len: usize,
+        write: impl FnOnce(&mut [u8]),
+    ) {
+        self.put_datagram(shared, egress, HEADER_LEN + len, |datagram| {
+            let (head, rest) = datagram
+                .split_first_chunk_mut()
+                .ok_or(DropReason::MalformedFrame)?;
+            *head = header;
+            write(rest);
+            Ok(())
+        });
     }
 
     fn takes(&self, egress: &Arc<Egress>, len: usize) -> bool {

@@ -19,6 +19,7 @@ use weft_wire::packet::{self, TAG_LEN};
 use weft_wire::resolution::Answer;
 use weft_wire::{Frame, Network};
 
+use super::activity::Sending;
 use super::batch::Batch;
 use super::forwarding::{Forwarding, Snapshot};
 use super::polling::Polling;
@@ -126,7 +127,7 @@ fn room(buffer: &mut [u8]) -> &mut [u8] {
 /// Whether a super-frame should go to a neighbour as a whole; in which pieces then, and the payload of each frame that
 /// it stands for.
 fn whole(egress: &Egress, header: VnetHeader, frame: &[u8]) -> Option<(Split, u16)> {
-    if frame.len() < MIN_WHOLE || !egress.joins || egress.activity.is_lossy() {
+    if frame.len() < MIN_WHOLE || !egress.joins || egress.activity.sending() == Sending::Segmented {
         return None;
     }
     let len = SUPER_FRAME_LEN + frame.len() + TAG_LEN;

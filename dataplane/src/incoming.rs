@@ -1,7 +1,7 @@
 //! One session that is received on, and what comes on it in pieces.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
@@ -9,12 +9,10 @@ use weft_router::frames::fragment::Reassembly;
 use weft_router::session::RecvSession;
 use weft_wire::PeerName;
 use weft_wire::message::FragmentHeader;
-use weft_wire::packet::PieceHeader;
+use weft_wire::packet::{Header, ParityHeader, PieceHeader};
 
 use super::activity::Activity;
-
-/// How often the neighbour is told of losses at the most.
-const LOSS_INTERVAL: Duration = Duration::from_secs(1);
+use super::loss::LossReports;
 
 /// One session we receive on.
 pub struct Receiver {
@@ -37,13 +35,36 @@ pub(super) struct Incoming {
     messages: Option<Box<Reassembly>>,
     /// Packets whose pieces came but were not those that were sent.
     forged: usize,
-    told: Option<Instant>,
+    reports: LossReports,
+}
+
+/// The header of a datagram that is part of a packet.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Piece {
+    Data(PieceHeader),
+    Parity(ParityHeader),
+}
+
+impl Piece {
+    /// Splits a datagram into its header and the rest; `None` if it is no piece.
+    pub(super) fn parse(datagram: &[u8]) -> Option<(Self, &[u8])> {
+        if let Some((header, bytes)) = PieceHeader::parse(datagram) {
+            return Some((Self::Data(header), bytes));
+        }
+        ParityHeader::parse(datagram).map(|(header, bytes)| (Self::Parity(header), bytes))
+    }
+
+    /// The header of the whole packet.
+    pub(super) fn packet(self) -> Header {
+        let (Self::Data(header) | Self::Parity(ParityHeader { first: header, .. })) = self;
+        header.packet()
+    }
 }
 
 /// Packets and messages that did not come whole.
 pub(super) struct Lost {
     pub(super) count: usize,
-    /// Whether to tell the neighbour to send no more packets in pieces.
+    /// Whether to tell the neighbour.
     pub(super) tell: bool,
 }
 
@@ -54,28 +75,39 @@ impl Incoming {
             packets: None,
             messages: None,
             forged: 0,
-            told: None,
+            reports: LossReports::default(),
         }
     }
 
     /// Takes a piece of a packet; returns the packet's message once it is whole.
     pub(super) fn push(
         &mut self,
-        header: PieceHeader,
-        piece: &[u8],
+        header: Piece,
+        bytes: &[u8],
         now: Instant,
     ) -> Result<Option<&[u8]>, DropReason> {
         let session = &mut self.receiver.session;
         let packet = header.packet();
-        session.check(packet)?;
         let packets = self
             .packets
             .get_or_insert_with(|| Reassembly::new(now).into());
         packets.give_up_overtaken();
-        let whole = packets.push(header.piece, piece, now);
-        let Some(sealed) = whole.map_err(|_| DropReason::MalformedPacket)? else {
+        let whole = match header {
+            Piece::Data(header) => {
+                session.check(packet)?;
+                let whole = packets.push(header.piece, bytes, now);
+                whole.map_err(|_| DropReason::MalformedPacket)?
+            }
+            // Most come after their packet was complete, which is no replay.
+            Piece::Parity(ParityHeader { first, last_len }) => {
+                self.reports.note_parity();
+                packets.repair(first.piece, last_len, bytes)
+            }
+        };
+        let Some(sealed) = whole else {
             return Ok(None);
         };
+        self.reports.note_packet();
         match session.open_sealed(packet, sealed) {
             Ok(message) => {
                 self.receiver.activity.note_received();
@@ -113,11 +145,8 @@ impl Incoming {
     pub(super) fn take_lost(&mut self, now: Instant) -> Option<Lost> {
         let [packets, messages] = [&mut self.packets, &mut self.messages]
             .map(|pieces| pieces.as_mut().map_or(0, |pieces| pieces.take_lost()));
-        let is_lossy = packets + std::mem::take(&mut self.forged) > 0;
-        let tell = is_lossy && self.told.is_none_or(|told| now >= told + LOSS_INTERVAL);
-        if tell {
-            self.told = Some(now);
-        }
+        let failed = packets + std::mem::take(&mut self.forged);
+        let tell = self.reports.note_lost(failed, now);
         let count = packets + messages;
         (count > 0 || tell).then_some(Lost { count, tell })
     }

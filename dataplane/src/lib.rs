@@ -29,6 +29,7 @@ mod capture;
 mod deliver;
 mod forwarding;
 mod incoming;
+mod loss;
 mod polling;
 mod priority_boost;
 mod receive;
@@ -170,6 +171,8 @@ pub struct Counters {
     pub frames_fragmented: AtomicU64,
     /// Frames that came in pieces.
     pub frames_reassembled: AtomicU64,
+    /// Lost pieces that were rebuilt from parity.
+    pub pieces_repaired: AtomicU64,
     /// Bytes of `frames_captured`.
     pub bytes_captured: AtomicU64,
     /// Bytes of `frames_injected`.

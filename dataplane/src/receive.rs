@@ -12,11 +12,11 @@ use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
 use weft_wire::PeerName;
 use weft_wire::message::{Heartbeat, LOSS_MESSAGE, Message, Probe};
-use weft_wire::packet::{Header, PieceHeader};
+use weft_wire::packet::Header;
 
 use super::deliver::Delivery;
 use super::forwarding::{Forwarding, Snapshot};
-use super::incoming::Incoming;
+use super::incoming::{Incoming, Piece};
 use super::polling::Polling;
 use super::receivers::{Lookup, Table};
 use super::{Report, SHORT, Shared, add};
@@ -99,12 +99,16 @@ impl Loop<'_> {
         add(&counters.datagrams_received, datagrams.len());
         for datagram in datagrams {
             let forwarding = forwarding.load();
-            let done = match PieceHeader::parse(datagram) {
-                Some((header, piece)) => receivers.get(header.receiver).and_then(|incoming| {
-                    let done = self.piece(incoming, header, piece, forwarding, now);
-                    note_loss(self.shared, incoming, forwarding, now);
-                    done
-                }),
+            let done = match Piece::parse(datagram) {
+                Some((header, piece)) => {
+                    receivers
+                        .get(header.packet().receiver)
+                        .and_then(|incoming| {
+                            let done = self.piece(incoming, header, piece, forwarding, now);
+                            note_loss(self.shared, incoming, forwarding, now);
+                            done
+                        })
+                }
                 None => self.datagram(datagram, train, &mut receivers, forwarding, now),
             };
             if let Err(reason) = done {
@@ -174,7 +178,7 @@ impl Loop<'_> {
     fn piece(
         &mut self,
         incoming: &mut Incoming,
-        header: PieceHeader,
+        header: Piece,
         piece: &[u8],
         forwarding: &Forwarding,
         now: Instant,
@@ -183,6 +187,9 @@ impl Loop<'_> {
         let Some(message) = incoming.push(header, piece, now)? else {
             return Ok(());
         };
+        if let Piece::Parity(_) = header {
+            add(&self.shared.counters.pieces_repaired, 1);
+        }
         accepts(forwarding, peer)?;
         self.delivery.message(parse(message)?, peer, forwarding)
     }
@@ -219,7 +226,7 @@ fn parse(message: &[u8]) -> Result<Message<'_>, DropReason> {
     Message::parse(message).map_err(|_| DropReason::MalformedPacket)
 }
 
-/// Counts packets of a session that did not come whole, and tells the neighbour, which then sends frames one by one.
+/// Counts packets of a session that did not come whole, and tells the neighbour, which then adds parity or sends frames one by one.
 fn note_loss(shared: &Shared, incoming: &mut Incoming, forwarding: &Forwarding, now: Instant) {
     let Some(lost) = incoming.take_lost(now) else {
         return;

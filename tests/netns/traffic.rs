@@ -50,7 +50,7 @@ fn containers_on_two_hosts_exchange_whatever_is_sent() {
     }
 }
 
-/// Large segments travel whole, sealed once. Where a piece of one is lost, the next ones go frame by frame.
+/// Large segments travel whole, sealed once. Where a piece of one is lost, the next ones come with parity.
 #[test]
 fn a_stream_arrives_whole_over_a_path_that_loses_datagrams() {
     if !possible() {
@@ -65,13 +65,21 @@ fn a_stream_arrives_whole_over_a_path_that_loses_datagrams() {
     let rules = "ip link set eth0 gso_max_segs 1
 nft add table inet lossy
 nft 'add chain inet lossy in { type filter hook prerouting priority -400; }'
-nft add rule inet lossy in udp dport 6783 numgen random mod 200 == 0 drop";
+nft add rule inet lossy in udp dport 6783 numgen random mod 500 == 0 drop";
     for host in ["host1", "host2"] {
         lab.ok(host, &["sh", "-ec", rules]);
     }
     eventually("a loss is noticed", SOON, || {
         transfers(&lab, "c1", "c2", "c2", "0.0.0.0:7000");
         ensure(lost() > 0, "not yet")
+    });
+    // Longer than frames go one by one, should the path seem too lossy at first.
+    eventually("a piece is rebuilt", SOON * 4, || {
+        transfers(&lab, "c1", "c2", "c2", "0.0.0.0:7000");
+        ensure(
+            metrics(&lab, "host2")["weft_pieces_repaired_total"] > 0,
+            "not yet",
+        )
     });
 }
 

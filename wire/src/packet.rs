@@ -31,6 +31,9 @@
 //! +---------------------------------------------------------------+
 //! ```
 //!
+//! On a lossy path a parity piece follows them, from which any one of them can be rebuilt, as in RFC 5109. It has kind 3
+//! and index 0, and the length of the last piece in the reserved field.
+//!
 //! The packet's header is associated data of the seal, so a changed bit anywhere is found. The
 //! receiver index was chosen by the receiver and told over the control connection; one it does not
 //! know is dropped without an answer, so there is nothing to flood and nothing to amplify.
@@ -51,6 +54,7 @@ pub const OVERHEAD: usize = HEADER_LEN + TAG_LEN;
 
 const SEALED: u8 = 1;
 const PIECE: u8 = 2;
+const PARITY: u8 = 3;
 
 /// Names a session at its receiver, who chose it at random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -142,12 +146,17 @@ impl PieceHeader {
     /// Splits a datagram into its header and the piece; `None` if it is no piece, or not as long as it says.
     pub fn parse(datagram: &[u8]) -> Option<(Self, &[u8])> {
         let (head, bytes) = datagram.split_first_chunk::<HEADER_LEN>()?;
-        let [VERSION, PIECE, index, count, numbers @ ..] = *head else {
+        let [VERSION, PIECE, ..] = *head else {
             return None;
         };
-        let [r0, r1, r2, r3, s0, s1, 0, 0, number @ ..] = numbers else {
-            return None;
-        };
+        let (header, reserved) = Self::fields(head, bytes.len())?;
+        (reserved == 0).then_some((header, bytes))
+    }
+
+    /// The header of a piece of `len` bytes, and its reserved field.
+    fn fields(head: &[u8; HEADER_LEN], len: usize) -> Option<(Self, u16)> {
+        let [_, _, index, count, numbers @ ..] = *head;
+        let [r0, r1, r2, r3, s0, s1, z0, z1, number @ ..] = numbers;
         let piece = FragmentHeader {
             index,
             count,
@@ -155,8 +164,8 @@ impl PieceHeader {
             number: u32::from_be_bytes(number),
         };
         let receiver = ReceiverIndex(u32::from_be_bytes([r0, r1, r2, r3]));
-        let is_one = count >= 2 && index < count && piece.fits(bytes.len());
-        is_one.then_some((Self { receiver, piece }, bytes))
+        let is_one = count >= 2 && index < count && piece.fits(len);
+        is_one.then_some((Self { receiver, piece }, u16::from_be_bytes([z0, z1])))
     }
 
     /// The header of the whole packet.
@@ -165,6 +174,36 @@ impl PieceHeader {
             receiver: self.receiver,
             counter: Counter(self.piece.number.into()),
         }
+    }
+}
+
+/// The clear header of a parity piece: the XOR of all pieces of a packet, the last one padded with zeroes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ParityHeader {
+    /// The header of the packet's first piece.
+    pub first: PieceHeader,
+    /// Bytes of its last piece: from 1 to those of the first.
+    pub last_len: u16,
+}
+
+impl ParityHeader {
+    /// The header's bytes.
+    pub fn emit(self) -> [u8; HEADER_LEN] {
+        let mut head = self.first.emit();
+        head[1] = PARITY;
+        [head[10], head[11]] = self.last_len.to_be_bytes();
+        head
+    }
+
+    /// Splits a datagram into its header and the parity; `None` if it is no parity piece, or not as long as it says.
+    pub fn parse(datagram: &[u8]) -> Option<(Self, &[u8])> {
+        let (head, bytes) = datagram.split_first_chunk::<HEADER_LEN>()?;
+        let [VERSION, PARITY, 0, ..] = *head else {
+            return None;
+        };
+        let (first, last_len) = PieceHeader::fields(head, bytes.len())?;
+        let fits = (1..=first.piece.size).contains(&last_len);
+        fits.then_some((Self { first, last_len }, bytes))
     }
 }
 
@@ -197,8 +236,21 @@ mod tests {
         }
 
         #[test]
+        fn a_parity_piece_is_read_back(number: u32, count in 2_u8.., size in 1_u16..1500, last_len in 0_u16..1500) {
+            let piece = FragmentHeader { index: 0, count, size, number };
+            let header = ParityHeader { first: PieceHeader { receiver: ReceiverIndex(9), piece }, last_len };
+            let mut datagram = header.emit().to_vec();
+            datagram.extend(vec![7; size.into()]);
+            let expected = (1..=size).contains(&last_len).then_some((header, &datagram[HEADER_LEN..]));
+            prop_assert_eq!(ParityHeader::parse(&datagram), expected);
+            prop_assert_eq!(PieceHeader::parse(&datagram), None);
+            datagram.pop();
+            prop_assert_eq!(ParityHeader::parse(&datagram), None);
+        }
+
+        #[test]
         fn any_bytes_parse_without_panic(bytes: Vec<u8>) {
-            let _ = (Header::parse(&bytes), PieceHeader::parse(&bytes));
+            let _ = (Header::parse(&bytes), PieceHeader::parse(&bytes), ParityHeader::parse(&bytes));
         }
     }
 

@@ -6,7 +6,7 @@
 //!
 //! Pieces are one neighbour's affair with the next: whoever receives puts together, whoever passes on
 //! splits anew, for another path may be wider. A piece that does not come costs its message and nothing
-//! else.
+//! else, unless it can be rebuilt from the others and their parity.
 //!
 //! Invariants: what comes whole out of a [`Reassembly`] is what went into one [`Split`], whatever the order;
 //! a place is written once per message, so nothing of another message can show in it. Memory is a few
@@ -51,6 +51,25 @@ impl Split {
             };
             (header, begin..end)
         })
+    }
+
+    /// Bytes of the last piece.
+    pub fn last_len(self) -> u16 {
+        ((self.len - 1) % usize::from(self.size)) as u16 + 1
+    }
+}
+
+/// Writes the XOR of all pieces of a message into `parity`, which is as long as one piece.
+pub fn write_parity(message: &[u8], parity: &mut [u8]) {
+    parity.fill(0);
+    for piece in message.chunks(parity.len().max(1)) {
+        xor(parity, piece);
+    }
+}
+
+fn xor(into: &mut [u8], other: &[u8]) {
+    for (byte, other) in into.iter_mut().zip(other) {
+        *byte ^= other;
     }
 }
 
@@ -102,6 +121,24 @@ impl Reassembly {
         let at = self.slot_of(header, now);
         let slot = self.slots.get_mut(at);
         slot.map_or(Ok(None), |slot| slot.put(header, piece))
+    }
+
+    /// Rebuilds the missing piece of a message from the parity of all, and returns the message. `None` unless exactly one
+    /// is missing. `first` is the header of its first piece, and `last_len` the length of its last one.
+    pub fn repair(
+        &mut self,
+        first: FragmentHeader,
+        last_len: u16,
+        parity: &[u8],
+    ) -> Option<&mut [u8]> {
+        let its = |slot: &&mut Slot| {
+            slot.missing == 1
+                && FragmentHeader {
+                    index: 0,
+                    ..slot.header
+                } == first
+        };
+        self.slots.iter_mut().find(its)?.repair(last_len, parity)
     }
 
     /// Gives up messages of which a piece is missing for too long.
@@ -227,6 +264,37 @@ impl Slot {
             _ => None,
         })
     }
+
+    fn repair(&mut self, last_len: u16, parity: &[u8]) -> Option<&mut [u8]> {
+        let (count, size) = (
+            usize::from(self.header.count),
+            usize::from(self.header.size),
+        );
+        let len = (count - 1) * size + usize::from(last_len);
+        let came = |index: usize| {
+            self.came
+                .get(index / 64)
+                .is_some_and(|word| word >> (index % 64) & 1 == 1)
+        };
+        let index = (0..count).find(|index| !came(*index))?;
+        let fits = parity.len() == size && (1..=size).contains(&last_len.into());
+        // The last piece, if it came, says how long the message is.
+        if !fits || (index + 1 < count && len != self.len) {
+            return None;
+        }
+        let (before, rest) = self.bytes.get_mut(..len)?.split_at_mut(index * size);
+        let (piece, after) = rest.split_at_mut(size.min(rest.len()));
+        piece.fill(0);
+        for other in before
+            .chunks(size)
+            .chain(after.chunks(size))
+            .chain([parity])
+        {
+            xor(piece, other);
+        }
+        self.missing = 0;
+        self.bytes.get_mut(..len)
+    }
 }
 
 /// Messages of one neighbour that may wait for pieces at a time. Pieces leave one after another, so it
@@ -315,6 +383,37 @@ mod tests {
             came.sort();
             expected.sort();
             prop_assert!(came == expected);
+            prop_assert_eq!(reassembly.take_lost(), 0);
+        }
+
+        #[test]
+        fn any_one_piece_is_rebuilt_from_the_parity_and_two_are_not(len in 1500_usize..MAX_MESSAGE, room in 500_usize..1500, lost: [Index; 2]) {
+            let (mut reassembly, now) = start();
+            // What an earlier message left must not show.
+            for (header, piece) in pieces(&message(MAX_MESSAGE, 9), room, 0) {
+                reassembly.push(header, &piece, now).unwrap();
+            }
+            let message = message(len, 1);
+            let sent = pieces(&message, room, 1);
+            let (first, last_len) = (sent[0].0, Split::new(len, room).unwrap().last_len());
+            let mut parity = vec![1; first.size.into()];
+            write_parity(&message, &mut parity);
+            let [lost, late] = lost.map(|lost| lost.index(sent.len()));
+            for (at, (header, piece)) in sent.iter().enumerate() {
+                if at != lost && at != late {
+                    reassembly.push(*header, piece, now).unwrap();
+                }
+            }
+            if lost != late {
+                prop_assert!(reassembly.repair(first, last_len, &parity).is_none());
+                reassembly.push(sent[late].0, &sent[late].1, now).unwrap();
+            }
+            let other = FragmentHeader { number: 2, ..first };
+            prop_assert!(reassembly.repair(other, last_len, &parity).is_none());
+            prop_assert!(reassembly.repair(first, 0, &parity).is_none());
+            prop_assert!(reassembly.repair(first, last_len, &parity).is_some_and(|whole| whole == message));
+            prop_assert!(reassembly.repair(first, last_len, &parity).is_none());
+            reassembly.expire(now + REASSEMBLY_TIMEOUT);
             prop_assert_eq!(reassembly.take_lost(), 0);
         }
 

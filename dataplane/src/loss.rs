@@ -1,0 +1,97 @@
+//! When a receiver tells its neighbour that packets in pieces are lost.
+//!
+//! Without parity it tells of the first loss. With parity a few packets still fail, those that lose two pieces, and that
+//! costs TCP less than the loss of every single datagram would. So these are tolerated up to a share, by a token bucket.
+//!
+//! Pure: the caller passes the time.
+
+use std::time::{Duration, Instant};
+
+/// The least time between two reports. It gives the neighbour time to react to the first.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+/// One packet in so many may be lost in spite of parity. That is reached where 0.6 % of datagrams are lost at random.
+const TOKENS_PER_LOSS: usize = 32;
+/// Enough for eight losses in a row.
+const MAX_TOKENS: usize = 8 * TOKENS_PER_LOSS;
+/// After so many packets without parity the neighbour has stopped sending it. Each of its threads may be one packet ahead.
+const MAX_WITHOUT_PARITY: u8 = 4;
+
+/// Losses of one session.
+#[derive(Debug, Default)]
+pub(super) struct LossReports {
+    tokens: usize,
+    without_parity: u8,
+    reported: Option<Instant>,
+}
+
+impl LossReports {
+    /// A packet is complete.
+    pub(super) fn note_packet(&mut self) {
+        self.without_parity = self.without_parity.saturating_add(1);
+        if self.without_parity > MAX_WITHOUT_PARITY {
+            self.tokens = 0;
+        }
+    }
+
+    /// A parity piece arrived, whether it was needed or not.
+    pub(super) fn note_parity(&mut self) {
+        self.without_parity = 0;
+        self.tokens = MAX_TOKENS.min(self.tokens + 1);
+    }
+
+    /// Counts lost packets, and returns whether to report them.
+    pub(super) fn note_lost(&mut self, count: usize, now: Instant) -> bool {
+        if let Some(left) = self.tokens.checked_sub(count * TOKENS_PER_LOSS) {
+            self.tokens = left;
+            return false;
+        }
+        let is_due = self.reported.is_none_or(|at| now >= at + REPORT_INTERVAL);
+        if is_due {
+            self.reported = Some(now);
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_parity(reports: &mut LossReports, packets: usize) {
+        for _ in 0..packets {
+            reports.note_packet();
+            reports.note_parity();
+        }
+    }
+
+    #[test]
+    fn without_parity_the_first_loss_is_reported_and_the_next_after_a_while() {
+        let (mut reports, now) = (LossReports::default(), Instant::now());
+        assert!(!reports.note_lost(0, now));
+        assert!(reports.note_lost(1, now));
+        assert!(!reports.note_lost(1, now + REPORT_INTERVAL / 2));
+        assert!(reports.note_lost(1, now + REPORT_INTERVAL));
+    }
+
+    #[test]
+    fn with_parity_rare_losses_are_tolerated_and_frequent_ones_reported() {
+        let (mut reports, now) = (LossReports::default(), Instant::now());
+        for _ in 0..100 {
+            with_parity(&mut reports, TOKENS_PER_LOSS);
+            assert!(!reports.note_lost(1, now));
+        }
+        with_parity(&mut reports, 10 * MAX_TOKENS);
+        assert!(!reports.note_lost(8, now));
+        assert!(reports.note_lost(1, now));
+    }
+
+    #[test]
+    fn nothing_is_tolerated_once_parity_has_stopped() {
+        let (mut reports, now) = (LossReports::default(), Instant::now());
+        with_parity(&mut reports, MAX_TOKENS);
+        for _ in 0..=MAX_WITHOUT_PARITY {
+            reports.note_packet();
+        }
+        assert!(reports.note_lost(1, now));
+    }
+}
