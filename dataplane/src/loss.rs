@@ -7,35 +7,41 @@
 
 use std::time::{Duration, Instant};
 
-/// The least time between two reports. It gives the neighbour time to react to the first.
+/// The least time between two reports, unless the neighbour has reacted to the first.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// One packet in so many may be lost in spite of parity. That is reached where 0.6 % of datagrams are lost at random.
 const TOKENS_PER_LOSS: usize = 32;
+/// Enough for two losses, which may date from before the parity.
+const FIRST_TOKENS: usize = 2 * TOKENS_PER_LOSS;
 /// Enough for eight losses in a row.
 const MAX_TOKENS: usize = 8 * TOKENS_PER_LOSS;
 /// After so many packets without parity the neighbour has stopped sending it. Each of its threads may be one packet ahead.
-const MAX_WITHOUT_PARITY: u8 = 4;
+const MAX_WITHOUT_PARITY: u8 = 5;
 
 /// Losses of one session.
 #[derive(Debug, Default)]
 pub(super) struct LossReports {
     tokens: usize,
-    without_parity: u8,
+    /// Packets until parity counts as stopped; 0 if it has.
+    parity_left: u8,
     reported: Option<Instant>,
 }
 
 impl LossReports {
     /// A packet is complete.
     pub(super) fn note_packet(&mut self) {
-        self.without_parity = self.without_parity.saturating_add(1);
-        if self.without_parity > MAX_WITHOUT_PARITY {
+        self.parity_left = self.parity_left.saturating_sub(1);
+        if self.parity_left == 0 {
             self.tokens = 0;
         }
     }
 
     /// A parity piece arrived, whether it was needed or not.
     pub(super) fn note_parity(&mut self) {
-        self.without_parity = 0;
+        if self.parity_left == 0 {
+            (self.tokens, self.reported) = (FIRST_TOKENS, None);
+        }
+        self.parity_left = MAX_WITHOUT_PARITY;
         self.tokens = MAX_TOKENS.min(self.tokens + 1);
     }
 
@@ -86,10 +92,19 @@ mod tests {
     }
 
     #[test]
+    fn parity_that_does_not_help_is_reported_without_delay() {
+        let (mut reports, now) = (LossReports::default(), Instant::now());
+        assert!(reports.note_lost(1, now));
+        reports.note_parity();
+        assert!(!reports.note_lost(2, now));
+        assert!(reports.note_lost(1, now));
+    }
+
+    #[test]
     fn nothing_is_tolerated_once_parity_has_stopped() {
         let (mut reports, now) = (LossReports::default(), Instant::now());
         with_parity(&mut reports, MAX_TOKENS);
-        for _ in 0..=MAX_WITHOUT_PARITY {
+        for _ in 0..MAX_WITHOUT_PARITY {
             reports.note_packet();
         }
         assert!(reports.note_lost(1, now));
