@@ -8,13 +8,12 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context, Result};
-use weft_net::sandbox;
+use weft_net::Netlink;
 use weft_wire::MacAddr;
 
 use super::lan;
 use super::layout::{LAN_PREFIX, Layout, Place};
-use super::links::Links;
-use super::mounts::{self, Names};
+use super::mounts;
 use super::spawn_place::Spawned;
 
 const LINK: &str = "eth0";
@@ -23,29 +22,24 @@ const LINK: &str = "eth0";
 const ASKING: u16 = 30;
 
 /// Makes the host and its containers; returns when all of them are ready.
-pub(crate) fn set_up(number: u16, layout: Layout) -> Result<()> {
+pub(crate) async fn set_up(number: u16, layout: Layout) -> Result<()> {
     let host = Place::Host(number);
-    weft_net::mounts::cut_off()?;
-    weft_net::mounts::mount_proc()?;
-    weft_net::mounts::mount_sys()?;
-    sandbox::set_hostname(&host.to_string())?;
     let hosts: Vec<_> = layout
         .hosts()
         .filter_map(|peer| Some((peer.address()?, peer.to_string())))
         .collect();
-    mounts::host(&Names {
-        own: &host.to_string(),
-        hosts: &hosts,
-        resolver: None,
-    })?;
-    let links = Links::open()?;
-    links.loopback()?;
+    mounts::host(&host.to_string(), &hosts)?;
+    let links = Netlink::new()?;
+    links.set_up("lo").await?;
     if let Some(address) = host.address() {
-        links.take(&lan::far_end(host), LINK, address, LAN_PREFIX)?;
+        links.rename(&lan::far_end(host), LINK).await?;
+        links.add_address(LINK, address.into(), LAN_PREFIX).await?;
+        links.set_up(LINK).await?;
         if layout.hosts > ASKING {
-            let others = layout.hosts().filter(|other| *other != host);
-            let others = others.filter_map(|other| Some((other.address()?, mac(other.address()?))));
-            links.introduce(LINK, mac(address), others)?;
+            links.set_mac(LINK, mac(address)).await?;
+            for &(other, _) in hosts.iter().filter(|(other, _)| *other != address) {
+                links.add_neighbour(LINK, other.into(), mac(other)).await?;
+            }
         }
     }
     let mut containers = Vec::new();

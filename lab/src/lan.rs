@@ -10,11 +10,11 @@ use std::io::{self, BufRead};
 use std::process::{Stdio, exit};
 use std::thread;
 
-use anyhow::Result;
-use weft_net::sandbox;
+use anyhow::{Context, Result};
+use weft_net::Netlink;
+use weft_net::netns::NetNs;
 
 use super::layout::{Layout, Place};
-use super::links::Links;
 use super::spawn_place::Spawned;
 
 /// The bridge that is the virtual LAN.
@@ -23,17 +23,16 @@ const BRIDGE: &str = "lan";
 pub(crate) const STAY: &str = "stay";
 
 /// Makes the LAN and spawns its hosts; returns when all of them are ready.
-pub(crate) fn set_up(layout: Layout) -> Result<()> {
-    weft_net::mounts::cut_off()?;
-    weft_net::mounts::mount_proc()?;
-    weft_net::mounts::mount_sys()?;
-    sandbox::set_hostname(&Place::Lan.to_string())?;
-    let links = Links::open()?;
-    links.loopback()?;
-    links.add_bridge(BRIDGE)?;
+pub(crate) async fn set_up(layout: Layout) -> Result<()> {
+    let links = Netlink::new()?;
+    links.set_up("lo").await?;
+    links.add_bridge(BRIDGE).await?;
+    // The LAN itself has no address.
+    links.set_no_own_addresses(BRIDGE).await?;
+    links.set_up(BRIDGE).await?;
     let mut hosts = Vec::new();
     for host in layout.hosts() {
-        hosts.push(spawn(&links, host, layout)?);
+        hosts.push(spawn(&links, host, layout).await?);
     }
     for spawned in hosts {
         spawned.ready()?;
@@ -41,12 +40,19 @@ pub(crate) fn set_up(layout: Layout) -> Result<()> {
     Ok(())
 }
 
-fn spawn(links: &Links, host: Place, layout: Layout) -> Result<Spawned> {
+/// Spawns a host, and wires it to a port of the bridge.
+async fn spawn(links: &Netlink, host: Place, layout: Layout) -> Result<Spawned> {
     let mut spawned = Spawned::spawn(host, layout, Stdio::inherit())?;
     let port = host.to_string();
     let far = far_end(host);
-    links.add_port(&port, BRIDGE, &far)?;
-    links.give_away(&far, spawned.pid)?;
+    links.add_veth(&port, &far).await?;
+    links.set_no_own_addresses(&port).await?;
+    links.set_master(&port, BRIDGE).await?;
+    links.set_up(&port).await?;
+    let pid = spawned.pid;
+    let namespace =
+        NetNs::of_pid(pid).with_context(|| format!("cannot open the network of process {pid}"))?;
+    links.set_ns(&far, &namespace).await?;
     spawned.go()?;
     Ok(spawned)
 }

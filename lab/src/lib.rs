@@ -21,13 +21,11 @@
 
 #![forbid(unsafe_code)]
 
-mod container;
 mod exec;
 mod host;
 mod interrupt;
 mod lan;
 mod layout;
-mod links;
 mod matrix;
 mod mounts;
 mod ping;

@@ -16,43 +16,21 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use weft_net::mounts::{self, Held};
 
+use super::DOMAIN;
+
 /// Where the weft program is, for commands that run in a lab.
 pub(crate) const BIN: &str = "/run/lab/bin";
 
-/// Who a place is and whom it knows by name.
-#[derive(Debug)]
-pub(crate) struct Names<'a> {
-    /// Its own name.
-    pub(crate) own: &'a str,
-    /// Others, with their addresses.
-    pub(crate) hosts: &'a [(Ipv4Addr, String)],
-    /// Who is asked for all other names.
-    pub(crate) resolver: Option<Resolver>,
-}
+const NO_RESOLVER: &str = "# no name server: hosts of a lab know each other by /etc/hosts\n";
 
-/// A name server.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Resolver {
-    address: Ipv4Addr,
-    domain: &'static str,
-}
-
-impl Resolver {
-    /// weft's own, where it listens for containers.
-    pub(crate) const WEFT: Self = Self {
-        address: Ipv4Addr::new(169, 254, 67, 83),
-        domain: super::DOMAIN,
-    };
-}
-
-/// Sets up the mounts of a host.
-pub(crate) fn host(names: &Names<'_>) -> Result<()> {
+/// Sets up the mounts of a host, which knows these hosts by name.
+pub(crate) fn host(name: &str, hosts: &[(Ipv4Addr, String)]) -> Result<()> {
     let program = std::env::current_exe().context("cannot tell where the weft program is")?;
     // Held before anything is mounted over the way to them.
     let program = hold(&program)?;
     let etc = hold(Path::new("/etc"))?;
     let state = hold(Path::new("/var/lib"))?;
-    mount_empty("/run")?;
+    mounts::mount_tmpfs(Path::new("/run"))?;
     make_dir("/run/lab/etc")?;
     make_dir("/run/lab/var-lib")?;
     make_dir(BIN)?;
@@ -62,26 +40,20 @@ pub(crate) fn host(names: &Names<'_>) -> Result<()> {
     // They are the system's own: whoever empties `/run` in a lab must not empty them.
     etc.bind_mount_read_only(Path::new("/run/lab/etc"))?;
     state.bind_mount_read_only(Path::new("/run/lab/var-lib"))?;
-    shadow("/etc", "/run/lab/etc", &files(names))?;
-    shadow("/var/lib", "/run/lab/var-lib", &[("weft", None)])
+    shadow_system(name, hosts_file(hosts), NO_RESOLVER.to_owned())
 }
 
 /// Sets up the mounts of a container, on top of those of its host.
-pub(crate) fn container(names: &Names<'_>) -> Result<()> {
+pub(crate) fn container(name: &str) -> Result<()> {
     let lab = hold(Path::new("/run/lab"))?;
-    mount_empty("/run")?;
+    mounts::mount_tmpfs(Path::new("/run"))?;
     make_dir("/run/lab")?;
     lab.bind_mount(Path::new("/run/lab"))?;
-    shadow("/etc", "/run/lab/etc", &files(names))?;
-    shadow("/var/lib", "/run/lab/var-lib", &[("weft", None)])
+    shadow_system(name, hosts_file(&[]), weft_resolver())
 }
 
 fn hold(path: &Path) -> Result<Held> {
     Held::open(path).with_context(|| format!("cannot open {}", path.display()))
-}
-
-fn mount_empty(path: &str) -> Result<()> {
-    Ok(mounts::mount_tmpfs(Path::new(path))?)
 }
 
 fn make_dir(path: &str) -> Result<()> {
@@ -93,8 +65,8 @@ fn make_dir(path: &str) -> Result<()> {
 fn shadow(directory: &str, original: &str, own: &[(&str, Option<String>)]) -> Result<()> {
     let others = others(Path::new(directory), Path::new(original), own)
         .with_context(|| format!("cannot read {directory}"))?;
-    mount_empty(directory)?;
     let directory = Path::new(directory);
+    mounts::mount_tmpfs(directory)?;
     for (name, target) in others {
         let path = directory.join(name);
         symlink(target, &path).with_context(|| format!("cannot make {}", path.display()))?;
@@ -134,35 +106,32 @@ fn others(
     Ok(found)
 }
 
-fn files(names: &Names<'_>) -> [(&'static str, Option<String>); 4] {
-    [
-        ("hostname", Some(format!("{}\n", names.own))),
-        ("hosts", Some(hosts_file(names))),
-        ("resolv.conf", Some(resolver_file(names.resolver))),
-        // Whatever else the system asks for names (mDNS takes .local for itself) is not of the lab.
-        (
-            "nsswitch.conf",
-            Some("passwd: files\ngroup: files\nshadow: files\nhosts: files dns\n".to_owned()),
-        ),
-    ]
+/// Gives a place its own `/etc` and `/var/lib`.
+fn shadow_system(name: &str, hosts: String, resolver: String) -> Result<()> {
+    // Whatever else the system asks for names (mDNS takes .local for itself) is not part of the lab.
+    let nsswitch = "passwd: files\ngroup: files\nshadow: files\nhosts: files dns\n";
+    let files = [
+        ("hostname", Some(format!("{name}\n"))),
+        ("hosts", Some(hosts)),
+        ("resolv.conf", Some(resolver)),
+        ("nsswitch.conf", Some(nsswitch.to_owned())),
+    ];
+    shadow("/etc", "/run/lab/etc", &files)?;
+    shadow("/var/lib", "/run/lab/var-lib", &[("weft", None)])
 }
 
-fn hosts_file(names: &Names<'_>) -> String {
+fn hosts_file(hosts: &[(Ipv4Addr, String)]) -> String {
     let mut text = "127.0.0.1 localhost\n::1 localhost ip6-localhost\n".to_owned();
-    for (address, name) in names.hosts {
+    for (address, name) in hosts {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{address} {name}");
     }
     text
 }
 
-fn resolver_file(resolver: Option<Resolver>) -> String {
-    resolver.map_or_else(
-        || "# no name server: hosts of a lab know each other by /etc/hosts\n".to_owned(),
-        |Resolver { address, domain }| {
-            format!("nameserver {address}\nsearch {domain}\noptions timeout:1 attempts:3\n")
-        },
-    )
+/// The `resolv.conf` of a container: weft's resolver, at its default address.
+fn weft_resolver() -> String {
+    format!("nameserver 169.254.67.83\nsearch {DOMAIN}\noptions timeout:1 attempts:3\n")
 }
 
 #[cfg(test)]
@@ -172,18 +141,13 @@ mod tests {
     #[test]
     fn hosts_know_each_other_by_name() {
         let hosts = [(Ipv4Addr::new(198, 18, 0, 1), "host1".to_owned())];
-        let names = Names {
-            own: "host1",
-            hosts: &hosts,
-            resolver: None,
-        };
-        assert!(hosts_file(&names).ends_with("\n198.18.0.1 host1\n"));
-        assert!(!resolver_file(None).contains("nameserver"));
+        assert!(hosts_file(&hosts).ends_with("\n198.18.0.1 host1\n"));
+        assert!(!NO_RESOLVER.contains("nameserver"));
     }
 
     #[test]
     fn containers_ask_weft_and_may_leave_the_domain_out() {
-        let text = resolver_file(Some(Resolver::WEFT));
+        let text = weft_resolver();
         assert!(
             text.contains("nameserver 169.254.67.83\n") && text.contains("search weft.local\n")
         );

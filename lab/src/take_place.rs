@@ -3,11 +3,12 @@
 use std::io::{self, Write};
 
 use anyhow::{Context, Result, bail};
+use weft_net::Netlink;
 use weft_net::sandbox::{self, Namespace};
 
 use super::layout::{Layout, Place};
 use super::spawn_place::{command, read_line};
-use super::{container, host, lan};
+use super::{host, lan, mounts};
 
 /// Takes a place in a lab (started by `weft lab up` only)
 #[derive(Debug, clap::Args)]
@@ -59,17 +60,36 @@ fn inside(args: &RunAsArgs) -> Result<()> {
     if read_line(&mut io::stdin().lock())? != "go" {
         bail!("{} was left alone before it began", args.place);
     }
-    match args.place {
-        Place::Lan => lan::set_up(args.layout)?,
-        Place::Host(number) => host::set_up(number, args.layout)?,
-        Place::Container(number) => container::set_up(number)?,
-    }
+    set_up(args.place, args.layout)?;
     tell("ready")?;
     if args.place == Place::Lan {
         lan::exit_with_parent();
     }
     sandbox::reap_for_ever().context("cannot wait for children")?;
     Ok(())
+}
+
+fn set_up(place: Place, layout: Layout) -> Result<()> {
+    weft_net::mounts::cut_off()?;
+    weft_net::mounts::mount_proc()?;
+    weft_net::mounts::mount_sys()?;
+    sandbox::set_hostname(&place.to_string())?;
+    // For netlink. It starts no thread, which would be in the way of making namespaces.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("cannot start a runtime")?;
+    match place {
+        Place::Lan => runtime.block_on(lan::set_up(layout)),
+        Place::Host(number) => runtime.block_on(host::set_up(number, layout)),
+        Place::Container(_) => runtime.block_on(set_up_container(place)),
+    }
+}
+
+/// A container asks weft's resolver for names, and has no link but `lo` until `weft attach` gives it one.
+async fn set_up_container(container: Place) -> Result<()> {
+    mounts::container(&container.to_string())?;
+    Ok(Netlink::new()?.set_up("lo").await?)
 }
 
 fn tell(line: &str) -> Result<()> {
