@@ -43,6 +43,8 @@ const FAILED: u8 = 125;
 const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
 
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
 /// Runs `weft lab exec`.
 pub(crate) fn run(args: &ExecArgs) -> ExitCode {
     let result = join(&args.lab.name, args.place).and_then(|()| run_here(&args.command));
@@ -71,13 +73,8 @@ fn join(name: &LabName, place: Place) -> Result<()> {
 }
 
 fn run_here(words: &[OsString]) -> Result<ExitCode> {
-    let shell = [OsString::from("sh")];
-    let words = if words.is_empty() {
-        shell.as_slice()
-    } else {
-        words
-    };
-    let (program, arguments) = words.split_first().context("no command")?;
+    let shell = OsString::from("sh");
+    let (program, arguments) = words.split_first().unwrap_or((&shell, &[]));
     let mut command = Command::new(program);
     command
         .args(arguments)
@@ -99,11 +96,8 @@ fn run_here(words: &[OsString]) -> Result<ExitCode> {
                 Path::new(program).display()
             ));
             let not_found = error.kind() == io::ErrorKind::NotFound;
-            return Ok(ExitCode::from(if not_found {
-                NOT_FOUND
-            } else {
-                CANNOT_RUN
-            }));
+            let code = if not_found { NOT_FOUND } else { CANNOT_RUN };
+            return Ok(ExitCode::from(code));
         }
     };
     wait(child, &signals).map(exit_code)
@@ -113,11 +107,7 @@ fn run_here(words: &[OsString]) -> Result<ExitCode> {
 fn path(callers: Option<OsString>) -> OsString {
     let mut path = OsString::from(BIN);
     path.push(":");
-    path.push(
-        callers.unwrap_or_else(|| {
-            "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into()
-        }),
-    );
+    path.push(callers.unwrap_or_else(|| DEFAULT_PATH.into()));
     path
 }
 

@@ -121,6 +121,8 @@ impl FromStr for Place {
     }
 }
 
+weft_wire::serde_as_text!(Place);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -80,7 +80,8 @@ struct NameArgs {
 #[derive(Debug, Subcommand)]
 enum LabCommand {
     Up(trial::UpArgs),
-    Down(trial::DownArgs),
+    /// Take a lab down: ends everything in it; nothing to do if it is not up
+    Down(NameArgs),
     Status(status::StatusArgs),
     Exec(exec::ExecArgs),
     Ping(ping::PingArgs),
@@ -95,16 +96,10 @@ enum LabCommand {
 /// Runs `weft lab` and says how it ended: 0 if well, 1 if not, 3 if the lab to bring up is up
 /// already; `exec` as its command ended.
 pub fn run(args: LabArgs) -> ExitCode {
-    let LabArgs {
-        command,
-        lab,
-        json,
-        options,
-    } = args;
-    let result = match command {
-        None => trial::try_out(&lab.name, &options, json),
+    let result = match args.command {
+        None => trial::try_out(&args.lab.name, &args.options, args.json),
         Some(LabCommand::Up(args)) => trial::up(&args),
-        Some(LabCommand::Down(args)) => succeed(trial::down(&args)),
+        Some(LabCommand::Down(args)) => succeed(trial::down(&args.name)),
         Some(LabCommand::Status(args)) => succeed(status::run(&args)),
         Some(LabCommand::Exec(args)) => return exec::run(&args),
         Some(LabCommand::Ping(args)) => ping::run(&args),

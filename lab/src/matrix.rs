@@ -11,7 +11,7 @@ use super::ping::{Answer, milliseconds};
 use super::running::Lab;
 
 /// Round trips between all containers of a lab.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Matrix {
     places: Vec<Place>,
     cells: BTreeMap<(Place, Place), Result<u64, String>>,
@@ -20,18 +20,16 @@ pub(crate) struct Matrix {
 /// One round trip, as `--json` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Cell {
-    from: String,
-    to: String,
+    from: Place,
+    to: Place,
     rtt_us: Option<u64>,
     error: Option<String>,
 }
 
 /// How many containers ping at once: enough to be quick, few enough not to measure ourselves.
 const AT_ONCE: usize = 4;
-/// Echoes of which the best counts: the first one waits for ARP.
-const ECHOES: &str = "3";
-/// How long an echo may take, in milliseconds.
-const ECHO_TIMEOUT_MS: &str = "1000";
+/// The best of three echoes counts, since the first one waits for ARP; each may take a second.
+const PING: &str = "weft lab ping --json --count 3 --timeout 1000";
 
 impl Matrix {
     /// Measures.
@@ -45,22 +43,10 @@ impl Matrix {
         for some in places.chunks(AT_ONCE) {
             let mut started = Vec::new();
             for from in some {
-                let others = names
-                    .iter()
-                    .filter(|name| **name != from.to_string())
-                    .map(String::as_str);
-                let ping = [
-                    "weft",
-                    "lab",
-                    "ping",
-                    "--json",
-                    "--count",
-                    ECHOES,
-                    "--timeout",
-                    ECHO_TIMEOUT_MS,
-                ];
-                let words: Vec<_> = ping.into_iter().chain(others).collect();
-                if words.len() > ping.len() {
+                let own = from.to_string();
+                let others = names.iter().map(String::as_str).filter(|name| *name != own);
+                let words: Vec<_> = PING.split(' ').chain(others).collect();
+                if places.len() > 1 {
                     started.push((*from, lab.start(*from, &words)?));
                 }
             }
@@ -92,8 +78,8 @@ impl Matrix {
     /// All round trips, for `--json`.
     pub(crate) fn cells(&self) -> Vec<Cell> {
         let cell = |(&(from, to), result): (&(Place, Place), &Result<u64, String>)| Cell {
-            from: from.to_string(),
-            to: to.to_string(),
+            from,
+            to,
             rtt_us: result.as_ref().ok().copied(),
             error: result.as_ref().err().cloned(),
         };

@@ -39,7 +39,7 @@ pub(crate) struct PingArgs {
 }
 
 /// What came of the echoes to one name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Answer {
     /// The name as given.
     pub(crate) name: String,
@@ -75,14 +75,11 @@ pub(crate) fn run(args: &PingArgs) -> Result<ExitCode> {
 }
 
 fn describe(answer: &Answer) -> String {
-    let address = answer
-        .address
-        .map(|address| format!(" ({address})"))
-        .unwrap_or_default();
-    let mut text = format!(
-        "{}{address}: {}/{} answers",
-        answer.name, answer.received, answer.sent
-    );
+    let mut text = answer.name.clone();
+    if let Some(address) = answer.address {
+        text += &format!(" ({address})");
+    }
+    text += &format!(": {}/{} answers", answer.received, answer.sent);
     if let Some(best) = answer.best_us {
         text += &format!(", best round trip {} ms", milliseconds(best));
     }
@@ -100,11 +97,7 @@ pub(crate) fn milliseconds(us: u64) -> String {
 fn ask(name: &str, args: &PingArgs) -> Answer {
     let mut answer = Answer {
         name: name.to_owned(),
-        address: None,
-        sent: 0,
-        received: 0,
-        best_us: None,
-        error: None,
+        ..Answer::default()
     };
     let address = match look_up(name, args.ipv6) {
         Ok(address) => address,
@@ -261,11 +254,8 @@ fn reply<'a>(
 fn checksum(bytes: &[u8]) -> u16 {
     let mut sum: u32 = 0;
     for pair in bytes.chunks(2) {
-        let (high, low) = (
-            pair.first().copied().unwrap_or(0),
-            pair.get(1).copied().unwrap_or(0),
-        );
-        sum += u32::from(u16::from_be_bytes([high, low]));
+        let byte = |at: usize| pair.get(at).copied().unwrap_or(0);
+        sum += u32::from(u16::from_be_bytes([byte(0), byte(1)]));
     }
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);

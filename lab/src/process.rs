@@ -4,7 +4,7 @@
 //! one that holds a place says so in its command line. A process is known by its number *and* its
 //! start, so that a number given out again is never taken for ours.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 
 use super::layout::Place;
@@ -37,18 +37,11 @@ fn descendants(root: u32) -> Vec<u32> {
         }
     }
     let mut found = vec![root];
-    let mut seen = BTreeSet::from([root]);
     let mut at = 0;
     while let Some(pid) = found.get(at).copied() {
         at += 1;
-        // The table is read while it changes, so it could hold a circle.
-        found.extend(
-            children
-                .remove(&pid)
-                .into_iter()
-                .flatten()
-                .filter(|child| seen.insert(*child)),
-        );
+        // The table is read while it changes, so it could hold a cycle; removing each entry ends that.
+        found.extend(children.remove(&pid).unwrap_or_default());
     }
     found
 }

@@ -19,23 +19,21 @@ use super::state::{LabDir, LabName, Record};
 /// A lab that is up.
 #[derive(Debug, Clone)]
 pub(crate) struct Lab {
-    name: LabName,
-    record: Record,
+    pub(crate) name: LabName,
+    pub(crate) record: Record,
 }
 
 impl Lab {
-    /// The lab of this record.
-    pub(crate) fn new(name: LabName, record: Record) -> Self {
-        Self { name, record }
-    }
-
     /// The lab of this name.
     ///
     /// # Errors
     /// If it is not up.
     pub(crate) fn find(name: &LabName) -> Result<Self> {
         match LabDir::of(name).running()? {
-            Some(record) => Ok(Self::new(name.clone(), record)),
+            Some(record) => Ok(Self {
+                name: name.clone(),
+                record,
+            }),
             None => bail!(
                 "{} is not up: bring it up with `weft lab up`",
                 name.in_words()
@@ -46,11 +44,6 @@ impl Lab {
     /// What it consists of.
     pub(crate) fn layout(&self) -> Layout {
         self.record.layout
-    }
-
-    /// Its process number 1, as seen from outside.
-    pub(crate) fn pid(&self) -> u32 {
-        self.record.pid
     }
 
     /// The process number 1 of a place, as seen from outside.
@@ -65,34 +58,29 @@ impl Lab {
                 self.layout()
             );
         }
-        process::holder(self.pid(), place)
+        process::holder(self.record.pid, place)
             .with_context(|| format!("{place} is gone: take the lab down and up again"))
     }
 
-    /// A command that runs `words` in a place; its exit status and standard streams are theirs.
-    pub(crate) fn command(&self, place: Place, words: &[&str]) -> Command {
-        let mut command = Command::new(OURSELVES);
+    /// Starts `words` in a place, with their output piped; the child's exit status is theirs.
+    pub(crate) fn spawn(&self, place: Place, words: &[&str], input: Stdio) -> Result<Child> {
         let name = self.name.to_string();
-        command
+        Command::new(OURSELVES)
             .args(["lab", "exec", "--name", &name, &place.to_string(), "--"])
-            .args(words);
-        command
+            .args(words)
+            .stdin(input)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .context("cannot start the weft program again")
     }
 
     /// Starts `words` in a place without input, its output to be waited for.
     pub(crate) fn start(&self, place: Place, words: &[&str]) -> Result<Started> {
-        let mut command = self.command(place, words);
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let child = command
-            .spawn()
-            .context("cannot start the weft program again")?;
         Ok(Started {
             place,
             words: words.join(" "),
-            child,
+            child: self.spawn(place, words, Stdio::null())?,
             within: COMMAND_TIMEOUT,
         })
     }
@@ -206,9 +194,8 @@ fn logs_below(root: &Path) -> Vec<PathBuf> {
 }
 
 fn tail(path: &Path) -> String {
-    let text = fs::read(path)
-        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-        .unwrap_or_default();
+    let bytes = fs::read(path).unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
     let lines: Vec<_> = text.lines().collect();
     let last = lines.iter().skip(lines.len().saturating_sub(TAIL_LINES));
     last.map(|line| format!("{line}\n")).collect()

@@ -17,7 +17,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 use weft_net::sandbox;
@@ -46,7 +46,10 @@ impl Spawned {
             .stderr(log)
             .spawn()
             .context("cannot start the weft program again")?;
-        let pipes = pipes(&mut child);
+        let pipes = child
+            .stdin
+            .take()
+            .zip(child.stdout.take().map(BufReader::new));
         let (to, mut from) = pipes.context("a child without pipes")?;
         let said = read_line(&mut from)?;
         child.wait().context("cannot wait for a child")?;
@@ -96,10 +99,6 @@ pub(super) fn command(place: Place, layout: Layout) -> Command {
         .args(["--containers", &layout.containers.to_string()]);
     sandbox::with_open_signals(&mut command);
     command
-}
-
-fn pipes(child: &mut Child) -> Option<(ChildStdin, BufReader<ChildStdout>)> {
-    Some((child.stdin.take()?, BufReader::new(child.stdout.take()?)))
 }
 
 pub(super) fn read_line(from: &mut impl BufRead) -> Result<String> {

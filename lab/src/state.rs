@@ -274,23 +274,16 @@ fn base(user: u32, runtime: Option<PathBuf>) -> PathBuf {
 /// The directory of a lab, held by us alone.
 #[derive(Debug)]
 pub(crate) struct LockedDir {
-    dir: LabDir,
+    pub(crate) dir: LabDir,
     _lock: File,
 }
 
 impl LockedDir {
-    /// The directory.
-    pub(crate) fn dir(&self) -> &LabDir {
-        &self.dir
-    }
-
     /// Keeps the record of a lab that comes up.
     pub(crate) fn keep(&self, record: &Record) -> Result<()> {
         // To a new file and then renamed: a reader sees all of it or nothing.
-        let (new, path) = (
-            self.dir.path.join("lab.json.new"),
-            self.dir.path.join(RECORD),
-        );
+        let new = self.dir.path.join("lab.json.new");
+        let path = self.dir.path.join(RECORD);
         serde_json::to_vec(record)
             .map_err(io::Error::from)
             .and_then(|text| fs::write(&new, text))

@@ -53,12 +53,8 @@ pub(crate) fn run(args: &StatusArgs) -> Result<()> {
     let lab = Lab::find(&args.lab.name)?;
     let status = Status {
         lab: args.lab.name.to_string(),
-        pid: lab.pid(),
-        hosts: lab
-            .layout()
-            .hosts()
-            .map(|place| host(&lab, place))
-            .collect(),
+        pid: lab.record.pid,
+        hosts: (1..=lab.layout().hosts).map(|n| host(&lab, n)).collect(),
         // Without nft nothing can have been cut.
         cuts: wires::cuts(&lab)
             .unwrap_or_default()
@@ -74,23 +70,16 @@ pub(crate) fn run(args: &StatusArgs) -> Result<()> {
     Ok(say::line(&text)?)
 }
 
-fn host(lab: &Lab, place: Place) -> Host {
+fn host(lab: &Lab, number: u16) -> Host {
+    let place = Place::Host(number);
     let report = report(lab, place).ok();
-    let containers = match place {
-        Place::Host(number) => lab.layout().containers_of(number).collect(),
-        Place::Lan | Place::Container(_) => Vec::new(),
-    };
+    let containers = lab.layout().containers_of(number);
+    let containers = containers.map(|container| describe_container(container, report.as_ref()));
     Host {
         name: place.to_string(),
-        address: place
-            .address()
-            .map(|address| address.to_string())
-            .unwrap_or_default(),
+        address: place.address().map(|a| a.to_string()).unwrap_or_default(),
         router: report.as_ref().map(router),
-        containers: containers
-            .into_iter()
-            .map(|container| describe_container(container, report.as_ref()))
-            .collect(),
+        containers: containers.collect(),
     }
 }
 
@@ -108,11 +97,9 @@ fn router(report: &Report) -> Router {
 
 fn describe_container(container: Place, report: Option<&Report>) -> Container {
     let name = format!("{container}.{DOMAIN}.");
-    let entries = report
-        .and_then(|report| report.dns.as_ref())
-        .map(|dns| dns.entries.as_slice())
-        .unwrap_or_default();
-    let ours = entries.iter().filter(|entry| entry.name == name);
+    let dns = report.and_then(|report| report.dns.as_ref());
+    let entries = dns.iter().flat_map(|dns| &dns.entries);
+    let ours = entries.filter(|entry| entry.name == name);
     Container {
         name: container.to_string(),
         addresses: ours.map(|entry| entry.address.to_string()).collect(),

@@ -1,5 +1,6 @@
 //! Plain `weft lab`, `weft lab up` and `weft lab down`.
 
+use std::net::Ipv4Addr;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
@@ -27,13 +28,6 @@ pub(crate) struct UpArgs {
     options: UpOptions,
 }
 
-/// Take a lab down: ends everything in it; nothing to do if it is not up
-#[derive(Debug, clap::Args)]
-pub(crate) struct DownArgs {
-    #[command(flatten)]
-    lab: NameArgs,
-}
-
 /// What `--json` prints.
 #[derive(Debug, Serialize)]
 struct Findings {
@@ -47,8 +41,8 @@ struct Findings {
 
 #[derive(Debug, Serialize)]
 struct Host {
-    name: String,
-    address: String,
+    name: Place,
+    address: Ipv4Addr,
 }
 
 /// The exit status of an `up` that found the lab up, as `weft launch` has it.
@@ -78,9 +72,7 @@ pub(crate) fn up(args: &UpArgs) -> Result<ExitCode> {
     };
     rising.let_go()?;
     if args.json {
-        say::line(&serde_json::to_string_pretty(&findings(
-            layout, attached, &matrix, None,
-        ))?)?;
+        show_json(layout, attached, &matrix, None)?;
     }
     if !matrix.is_full() {
         complain(&matrix);
@@ -99,23 +91,12 @@ pub(crate) fn try_out(name: &LabName, options: &UpOptions, json: bool) -> Result
     let Some(rising) = begin(name, options.layout)? else {
         return Ok(ExitCode::from(ALREADY_UP));
     };
-    let shown = rising
-        .weave(&options.launch)
-        .and_then(|(attached, matrix)| {
-            if json {
-                let status = rising.lab().run(Place::Host(1), &["weft", "report"])?;
-                let status =
-                    serde_json::from_str(&status).context("cannot read the report of host1")?;
-                let findings = findings(options.layout, attached, &matrix, Some(status));
-                say::line(&serde_json::to_string_pretty(&findings)?)?;
-            } else {
-                show(&rising, &attached, &matrix)?;
-            }
-            Ok(matrix)
-        });
-    if shown.as_ref().is_ok_and(|matrix| !matrix.is_full()) {
-        complain(shown.as_ref().unwrap_or(&Matrix::default()));
-        say::progress(rising.lab().router_logs().trim_end());
+    let shown = demonstrate(&rising, options, json);
+    if let Ok(matrix) = &shown
+        && !matrix.is_full()
+    {
+        complain(matrix);
+        say::progress(rising.lab.router_logs().trim_end());
     }
     rising.take_down()?;
     let matrix = shown?;
@@ -127,20 +108,29 @@ pub(crate) fn try_out(name: &LabName, options: &UpOptions, json: bool) -> Result
     })
 }
 
+/// Starts the network, and prints how it does.
+fn demonstrate(rising: &Rising, options: &UpOptions, json: bool) -> Result<Matrix> {
+    let (attached, matrix) = rising.weave(&options.launch)?;
+    if json {
+        let status = rising.lab.run(Place::Host(1), &["weft", "report"])?;
+        let status = serde_json::from_str(&status).context("cannot read the report of host1")?;
+        show_json(options.layout, attached, &matrix, Some(status))?;
+    } else {
+        show(rising, &attached, &matrix)?;
+    }
+    Ok(matrix)
+}
+
 /// Runs `weft lab down`.
-pub(crate) fn down(args: &DownArgs) -> Result<()> {
-    let name = &args.lab.name;
+pub(crate) fn down(name: &LabName) -> Result<()> {
     let locked = LabDir::of(name).lock()?;
-    let running = locked.dir().running()?;
+    let running = locked.dir.running()?;
     if let Some(record) = &running {
         record.end()?;
     }
     locked.remove()?;
-    say::progress(&if running.is_some() {
-        format!("{} is down", name.in_words())
-    } else {
-        format!("{} is not up", name.in_words())
-    });
+    let state = if running.is_some() { "down" } else { "not up" };
+    say::progress(&format!("{} is {state}", name.in_words()));
     Ok(())
 }
 
@@ -168,20 +158,16 @@ fn listed(layout: Layout) -> String {
 }
 
 fn show(rising: &Rising, attached: &[Attached], matrix: &Matrix) -> Result<()> {
-    for Attached {
-        name,
-        host,
-        addresses,
-    } in attached
-    {
-        say::line(&format!("{name:<8} on {host:<8} {}", addresses.join(" ")))?;
+    for one in attached {
+        let (name, host, addresses) = (one.name, one.host, one.addresses.join(" "));
+        say::line(&format!("{name:<8} on {host:<8} {addresses}"))?;
     }
     say::line(&format!("\nround trips by name, in ms\n{matrix}"))?;
     for words in [
         ["weft", "status"].as_slice(),
         &["weft", "status", "connections"],
     ] {
-        let printed = rising.lab().run(Place::Host(1), words)?;
+        let printed = rising.lab.run(Place::Host(1), words)?;
         say::line(&format!(
             "\nhost1$ {}\n{}",
             words.join(" "),
@@ -198,25 +184,21 @@ fn complain(matrix: &Matrix) {
     }
 }
 
-fn findings(
+fn show_json(
     layout: Layout,
     containers: Vec<Attached>,
     matrix: &Matrix,
     status: Option<Value>,
-) -> Findings {
-    let host = |place: Place| {
-        Some(Host {
-            name: place.to_string(),
-            address: place.address()?.to_string(),
-        })
-    };
-    Findings {
+) -> Result<()> {
+    let host = |name: Place| name.address().map(|address| Host { name, address });
+    let findings = Findings {
         hosts: layout.hosts().filter_map(host).collect(),
         containers,
         round_trips: matrix.cells(),
         full: matrix.is_full(),
         status,
-    }
+    };
+    Ok(say::line(&serde_json::to_string_pretty(&findings)?)?)
 }
 
 fn next_steps(args: &UpArgs, layout: Layout) -> String {

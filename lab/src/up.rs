@@ -37,8 +37,7 @@ pub(crate) struct UpOptions {
 #[derive(Debug)]
 pub(crate) struct Rising {
     locked: LockedDir,
-    record: Record,
-    lab: Lab,
+    pub(crate) lab: Lab,
     parent_pipe: ChildStdin,
     interruption: Interruption,
 }
@@ -46,8 +45,8 @@ pub(crate) struct Rising {
 /// A container and where it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Attached {
-    pub(crate) name: String,
-    pub(crate) host: String,
+    pub(crate) name: Place,
+    pub(crate) host: Place,
     pub(crate) addresses: Vec<String>,
 }
 
@@ -64,17 +63,16 @@ impl Rising {
     pub(crate) fn begin(name: &LabName, layout: Layout) -> Result<Option<Self>> {
         let interruption = Interruption::watch()?;
         let locked = LabDir::of(name).lock()?;
-        if locked.dir().running()?.is_some() {
+        if locked.dir.running()?.is_some() {
             return Ok(None);
         }
         let mut record = None;
         match spawn(&locked, layout, &interruption, &mut record) {
             Ok((record, parent_pipe)) => {
-                let lab = Lab::new(name.clone(), record.clone());
+                let name = name.clone();
                 Ok(Some(Self {
                     locked,
-                    record,
-                    lab,
+                    lab: Lab { name, record },
                     parent_pipe,
                     interruption,
                 }))
@@ -82,7 +80,7 @@ impl Rising {
             Err(error) => {
                 interruption.yield_to();
                 record.as_ref().map_or(Ok(()), Record::end)?;
-                let log = fs::read_to_string(locked.dir().log()).unwrap_or_default();
+                let log = fs::read_to_string(locked.dir.log()).unwrap_or_default();
                 locked.remove()?;
                 Err(if log.trim().is_empty() {
                     error
@@ -91,11 +89,6 @@ impl Rising {
                 })
             }
         }
-    }
-
-    /// The lab as it is so far.
-    pub(crate) fn lab(&self) -> &Lab {
-        &self.lab
     }
 
     /// Launches routers, connects them, attaches the containers, and waits until all is settled.
@@ -120,10 +113,8 @@ impl Rising {
 
     fn launch(&self, arguments: &[String]) -> Result<()> {
         // The Docker of whoever runs this is none of the lab's business.
-        let launch = ["weft", "launch", "--docker-socket="]
-            .into_iter()
-            .chain(arguments.iter().map(String::as_str));
-        let words: Vec<_> = launch.collect();
+        let mut words = vec!["weft", "launch", "--docker-socket="];
+        words.extend(arguments.iter().map(String::as_str));
         let hosts = self.lab.layout().hosts();
         let started: Result<Vec<_>> = hosts.map(|host| self.lab.start(host, &words)).collect();
         for launched in started? {
@@ -134,9 +125,7 @@ impl Rising {
 
     fn connect(&self) -> Result<()> {
         let layout = self.lab.layout();
-        let Some(first) = layout.hosts().next() else {
-            return Ok(());
-        };
+        let first = Place::Host(1);
         for host in layout.hosts().skip(1) {
             self.lab
                 .run(host, &["weft", "connect", &first.to_string()])?;
@@ -166,18 +155,16 @@ impl Rising {
         let mut attached = Vec::new();
         for host in 1..=layout.hosts {
             for container in layout.containers_of(host) {
-                let (name, target) = (
-                    format!("{container}.{DOMAIN}"),
-                    format!("netns:{container}"),
-                );
+                let name = format!("{container}.{DOMAIN}");
+                let target = format!("netns:{container}");
                 let host = Place::Host(host);
                 let printed = self
                     .lab
                     .run(host, &["weft", "attach", "--name", &name, &target])?;
                 let addresses = printed.split_whitespace().map(str::to_owned).collect();
                 attached.push(Attached {
-                    name: container.to_string(),
-                    host: host.to_string(),
+                    name: container,
+                    host,
                     addresses,
                 });
             }
@@ -213,7 +200,7 @@ impl Rising {
     /// If its processes do not end.
     pub(crate) fn take_down(self) -> Result<()> {
         self.interruption.yield_to();
-        self.record.end()?;
+        self.lab.record.end()?;
         self.locked.remove()
     }
 }
@@ -232,7 +219,7 @@ fn spawn(
     let mut spawned = Spawned::spawn(Place::Lan, layout, Stdio::from(locked.new_log()?))?;
     let record = Record::of(spawned.pid, layout).context("the lab ended as soon as it began")?;
     *known = Some(record.clone());
-    interruption.take_down(locked.dir(), &record);
+    interruption.take_down(&locked.dir, &record);
     locked.keep(&record)?;
     spawned.go()?;
     Ok((record, spawned.ready()?))

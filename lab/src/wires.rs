@@ -4,6 +4,7 @@
 //! The LAN's firewall holds a set of pairs of ports whose frames it drops. The set is all the state
 //! there is, so what is shown is what is in force.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::process::Stdio;
 
@@ -36,31 +37,21 @@ add rule bridge lab forward iifname . oifname @cuts drop
 pub(crate) fn cut(args: &WireArgs) -> Result<()> {
     let lab = Lab::find(&args.lab.name)?;
     let pair = pair(&lab, args)?;
-    nft(
+    apply(
         &lab,
-        &["nft", "-f", "-"],
         &format!("{TABLE}add element bridge lab cuts {pair}\n"),
     )
-    .map(drop)
 }
 
 /// Mends the wire between two hosts.
 pub(crate) fn mend(args: &WireArgs) -> Result<()> {
     let lab = Lab::find(&args.lab.name)?;
     let pair = pair(&lab, args)?;
-    if !cuts(&lab)?.contains(&ordered(args.one, args.other)) {
-        bail!(
-            "the wire between {} and {} is not cut",
-            args.one,
-            args.other
-        );
+    let (one, other) = (args.one, args.other);
+    if !cuts(&lab)?.contains(&ordered(one, other)) {
+        bail!("the wire between {one} and {other} is not cut");
     }
-    nft(
-        &lab,
-        &["nft", "-f", "-"],
-        &format!("delete element bridge lab cuts {pair}\n"),
-    )
-    .map(drop)
+    apply(&lab, &format!("delete element bridge lab cuts {pair}\n"))
 }
 
 /// The pairs of hosts whose wire is cut, in order.
@@ -69,11 +60,8 @@ pub(crate) fn cuts(lab: &Lab) -> Result<Vec<(Place, Place)>> {
     if !tables.lines().any(|line| line.trim() == "table bridge lab") {
         return Ok(Vec::new());
     }
-    read_cuts(&nft(
-        lab,
-        &["nft", "-j", "list", "set", "bridge", "lab", "cuts"],
-        "",
-    )?)
+    let list = ["nft", "-j", "list", "set", "bridge", "lab", "cuts"];
+    read_cuts(&nft(lab, &list, "")?)
 }
 
 fn pair(lab: &Lab, args: &WireArgs) -> Result<String> {
@@ -98,15 +86,12 @@ fn ordered(one: Place, other: Place) -> (Place, Place) {
     (one.min(other), one.max(other))
 }
 
+fn apply(lab: &Lab, script: &str) -> Result<()> {
+    nft(lab, &["nft", "-f", "-"], script).map(drop)
+}
+
 fn nft(lab: &Lab, words: &[&str], input: &str) -> Result<String> {
-    let mut command = lab.command(Place::Lan, words);
-    command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let mut child = command
-        .spawn()
-        .context("cannot start the weft program again")?;
+    let mut child = lab.spawn(Place::Lan, words, Stdio::piped())?;
     if let Some(mut to) = child.stdin.take() {
         // If it ended early it does not read, and what it said says why.
         let _ = to.write_all(input.as_bytes());
@@ -147,22 +132,14 @@ struct Element {
 
 fn read_cuts(json: &str) -> Result<Vec<(Place, Place)>> {
     let listing: Listing = serde_json::from_str(json).context("cannot read what nft lists")?;
-    let elements = listing
-        .nftables
-        .into_iter()
-        .filter_map(|item| item.set)
-        .flat_map(|set| set.elem);
-    let pairs: Result<Vec<_>, String> = elements
-        .map(
-            |Element {
-                 concat: (one, other),
-             }| Ok(ordered(one.parse()?, other.parse()?)),
-        )
-        .collect();
-    let mut pairs = pairs.map_err(Error::msg)?;
-    pairs.sort();
-    pairs.dedup();
-    Ok(pairs)
+    let place = |name: &str| name.parse::<Place>().map_err(Error::msg);
+    let sets = listing.nftables.into_iter().filter_map(|item| item.set);
+    let mut pairs = BTreeSet::new();
+    for element in sets.flat_map(|set| set.elem) {
+        let (one, other) = element.concat;
+        pairs.insert(ordered(place(&one)?, place(&other)?));
+    }
+    Ok(pairs.into_iter().collect())
 }
 
 #[cfg(test)]
