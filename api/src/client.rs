@@ -11,14 +11,13 @@ mod policy;
 mod restart;
 mod service;
 
-use std::future::Future;
 use std::io::{Error as IoError, ErrorKind};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -72,7 +71,7 @@ impl Client {
 
     /// Everything about the router.
     pub async fn status(&self) -> Called<Report> {
-        self.ask(Method::GET, routes::STATUS, NOTHING).await
+        self.get(routes::STATUS).await
     }
 
     /// Prometheus metrics as text.
@@ -93,17 +92,17 @@ impl Client {
 
     /// What all hosts say of themselves. Takes some seconds if one does not answer.
     pub async fn survey(&self) -> Called<Survey> {
-        self.ask(Method::GET, routes::SURVEY, NOTHING).await
+        self.get(routes::SURVEY).await
     }
 
     /// Where containers with an address are.
     pub async fn locate(&self, addr: IpAddr) -> Called<Located> {
-        self.ask(Method::GET, &routes::locate(addr), NOTHING).await
+        self.get(&routes::locate(addr)).await
     }
 
     /// The passwords that let a peer in.
     pub async fn passwords(&self) -> Called<Passwords> {
-        self.ask(Method::GET, routes::PASSWORDS, NOTHING).await
+        self.get(routes::PASSWORDS).await
     }
 
     /// Has another password let peers in, on all hosts; what it is called.
@@ -128,7 +127,7 @@ impl Client {
 
     /// What the router was started with.
     pub async fn settings(&self) -> Called<Settings> {
-        self.ask(Method::GET, routes::SETTINGS, NOTHING).await
+        self.get(routes::SETTINGS).await
     }
 
     /// Has a password let nobody in any more, on all hosts.
@@ -177,7 +176,7 @@ impl Client {
 
     /// What attaching a container needs to know.
     pub async fn network(&self) -> Called<Network> {
-        self.ask(Method::GET, routes::NETWORK, NOTHING).await
+        self.get(routes::NETWORK).await
     }
 
     /// The same for another network of this host.
@@ -186,8 +185,7 @@ impl Client {
     /// See [`CallError`]; one this host does not have is a refusal for which
     /// [`is_not_found`](CallError::is_not_found) holds.
     pub async fn network_of(&self, network: &NetworkKey) -> Called<Network> {
-        let path = routes::network_of(network);
-        self.ask(Method::GET, &path, NOTHING).await
+        self.get(&routes::network_of(network)).await
     }
 
     /// Have this host be in a network, for a user. Idempotent.
@@ -203,20 +201,18 @@ impl Client {
 
     /// A user does not use a network any more. That it did not is fine.
     pub async fn leave_network(&self, network: &NetworkKey, user: &ContainerId) -> Called<()> {
-        let path = routes::network_user(network, user);
-        self.tell(Method::DELETE, &path, NOTHING).await
+        self.delete(&routes::network_user(network, user)).await
     }
 
     /// All users of networks on this host.
     pub async fn network_users(&self) -> Called<Vec<ContainerId>> {
-        let answer: NetworkUsers = self.ask(Method::GET, routes::NETWORKS, NOTHING).await?;
+        let answer: NetworkUsers = self.get(routes::NETWORKS).await?;
         Ok(answer.users)
     }
 
     /// The networks somebody uses.
     pub async fn networks_of(&self, user: &ContainerId) -> Called<Vec<UsedNetwork>> {
-        let path = routes::networks_of(user);
-        let answer: UsedNetworks = self.ask(Method::GET, &path, NOTHING).await?;
+        let answer: UsedNetworks = self.get(&routes::networks_of(user)).await?;
         Ok(answer.networks)
     }
 
@@ -237,8 +233,7 @@ impl Client {
     /// See [`CallError`]; an unknown name is a refusal for which
     /// [`is_not_found`](CallError::is_not_found) holds.
     pub async fn lookup(&self, name: &str) -> Called<Vec<IpAddr>> {
-        let path = routes::name_lookup(name);
-        let answer: Found = self.ask(Method::GET, &path, NOTHING).await?;
+        let answer: Found = self.get(&routes::name_lookup(name)).await?;
         Ok(answer.addresses)
     }
 
@@ -266,6 +261,14 @@ impl Client {
     pub async fn hide(&self, cidr: Cidr) -> Called<()> {
         self.tell(Method::DELETE, routes::EXPOSE, Some(&Hide { cidr }))
             .await
+    }
+
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Called<T> {
+        self.ask(Method::GET, path, NOTHING).await
+    }
+
+    async fn delete(&self, path: &str) -> Called<()> {
+        self.tell(Method::DELETE, path, NOTHING).await
     }
 
     async fn tell(&self, method: Method, path: &str, body: Option<&impl Serialize>) -> Called<()> {
@@ -338,10 +341,8 @@ async fn exchange(stream: UnixStream, method: Method, path: &str, body: Bytes) -
         let response = sender.send_request(request).await.map_err(broken)?;
         let status = response.status();
         let body = Limited::new(response.into_body(), MAX_ANSWER);
-        let bytes = match body.collect().await {
-            Ok(body) => body.to_bytes(),
-            Err(error) => return Err(body_error(error, path)),
-        };
+        let body = body.collect().await;
+        let bytes = body.map_err(|error| body_error(error, path))?.to_bytes();
         if status.is_success() {
             return Ok(bytes);
         }
@@ -374,16 +375,13 @@ fn request(method: Method, path: &str, body: Bytes) -> Request<Full<Bytes>> {
     request
 }
 
+/// Reading a body fails because of the connection or because of the limit on its length.
 fn body_error(error: Box<dyn std::error::Error + Send + Sync>, path: &str) -> CallError {
-    let too_long = || CallError::TooLong {
-        path: path.to_owned(),
-    };
-    if error.is::<LengthLimitError>() {
-        return too_long();
-    }
     match error.downcast::<hyper::Error>() {
         Ok(source) => CallError::Broken { source: *source },
-        Err(_) => too_long(),
+        Err(_) => CallError::TooLong {
+            path: path.to_owned(),
+        },
     }
 }
 

@@ -28,23 +28,19 @@ impl Client {
 
     /// The addresses a container holds.
     pub async fn addresses(&self, container: &ContainerId) -> Called<Vec<Cidr>> {
-        let answer: Addresses = self
-            .ask(Method::GET, &routes::ip(container), NOTHING)
-            .await?;
+        let answer: Addresses = self.get(&routes::ip(container)).await?;
         Ok(answer.cidrs)
     }
 
     /// The containers of this host that hold an address.
     pub async fn holders(&self, addr: IpAddr) -> Called<Vec<ContainerId>> {
-        let path = routes::holders(addr);
-        let answer: Holders = self.ask(Method::GET, &path, NOTHING).await?;
+        let answer: Holders = self.get(&routes::holders(addr)).await?;
         Ok(answer.containers)
     }
 
     /// Free one address of a container.
     pub async fn free(&self, container: &ContainerId, addr: IpAddr) -> Called<()> {
-        let path = routes::ip_addr(container, addr);
-        self.tell(Method::DELETE, &path, NOTHING).await
+        self.delete(&routes::ip_addr(container, addr)).await
     }
 
     /// Free all addresses of a container; says which they were.

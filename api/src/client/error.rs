@@ -104,15 +104,9 @@ impl CallError {
 
     /// What to do about it, where the message does not say so itself.
     pub fn hint(&self) -> Option<&str> {
-        match self {
-            Self::Refused { refusal, .. } => refusal.hint.as_deref(),
-            Self::NotRunning { .. }
-            | Self::Permission { .. }
-            | Self::Connect { .. }
-            | Self::Silent { .. }
-            | Self::Broken { .. }
-            | Self::TooLong { .. }
-            | Self::Unreadable { .. } => None,
-        }
+        let Self::Refused { refusal, .. } = self else {
+            return None;
+        };
+        refusal.hint.as_deref()
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use hyper::Method;
 
-use super::{Called, Client, NOTHING, Waits, emit, parse, unless_older};
+use super::{Called, Client, Waits, emit, parse, unless_older};
 use crate::policy::{
     AppliedPolicies, ApplyPolicies, DeniedTraffic, FormerLabels, Policies, SetLabels, TestPolicies,
     TestedPolicies, selectable,
@@ -14,7 +14,7 @@ use crate::{ContainerId, routes};
 impl Client {
     /// The policies that hold.
     pub async fn policies(&self) -> Called<Policies> {
-        self.ask(Method::GET, routes::POLICIES, NOTHING).await
+        self.get(routes::POLICIES).await
     }
 
     /// Applies policies on all hosts, or says what they would select.
@@ -24,8 +24,7 @@ impl Client {
 
     /// Removes a policy on all hosts.
     pub async fn remove_policy(&self, name: &str) -> Called<()> {
-        self.tell(Method::DELETE, &routes::policy(name), NOTHING)
-            .await
+        self.delete(&routes::policy(name)).await
     }
 
     /// Whether a conversation may begin.
@@ -36,8 +35,7 @@ impl Client {
 
     /// What policies denied on this host lately.
     pub async fn denied_traffic(&self) -> Called<DeniedTraffic> {
-        self.ask(Method::GET, routes::POLICIES_DENIED, NOTHING)
-            .await
+        self.get(routes::POLICIES_DENIED).await
     }
 
     /// Tells the labels of a container, those of its engine and those that were given by hand, as far as there is news of

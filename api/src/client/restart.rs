@@ -3,7 +3,7 @@
 
 use hyper::Method;
 
-use super::{Called, Client, NOTHING, unless_older};
+use super::{Called, Client, unless_older};
 use crate::restart::{Attachment, Attachments, SuspendNames};
 use crate::types::RemoveNames;
 use crate::{ContainerId, routes};
@@ -21,8 +21,7 @@ impl Client {
 
     /// How a container was attached.
     pub async fn attachments(&self, container: &ContainerId) -> Called<Attachments> {
-        let path = routes::attachments(container);
-        unless_older(self.ask(Method::GET, &path, NOTHING).await)
+        unless_older(self.get(&routes::attachments(container)).await)
     }
 
     /// Takes the names of a container away until it is attached again.

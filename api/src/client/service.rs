@@ -9,7 +9,7 @@ use crate::{ContainerId, routes};
 impl Client {
     /// All services.
     pub async fn services(&self) -> Called<Services> {
-        self.ask(Method::GET, routes::SERVICES, NOTHING).await
+        self.get(routes::SERVICES).await
     }
 
     /// Applies a service on all hosts, in place of the one with its name. Waits for an address as long as it takes.
@@ -26,7 +26,6 @@ impl Client {
 
     /// Removes a service on all hosts.
     pub async fn remove_service(&self, name: &str) -> Called<()> {
-        self.tell(Method::DELETE, &routes::service(name), NOTHING)
-            .await
+        self.delete(&routes::service(name)).await
     }
 }
