@@ -11,12 +11,10 @@ pub const LIST: [&[&str]; 2] = [
 /// Reads what is listed: `10.0.0.1 . 10.0.0.2 . tcp . 80 counter packets 3 bytes 180 expires 59m58s, …`. What is not
 /// understood is left out.
 pub fn read(listed: &str) -> Vec<DeniedFlow> {
-    let elements = listed
-        .split_once("elements = {")
-        .map_or("", |(_, rest)| rest);
-    let elements = elements
-        .split_once('}')
-        .map_or("", |(elements, _)| elements);
+    let rest = listed.split_once("elements = {");
+    let Some((elements, _)) = rest.and_then(|(_, rest)| rest.split_once('}')) else {
+        return Vec::new();
+    };
     elements.split(',').filter_map(element).collect()
 }
 

@@ -77,9 +77,8 @@ pub(crate) struct Spec {
     egress: Option<Vec<EgressRule>>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[derive(Default)]
 struct IngressRule {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     from: Vec<Peer>,
@@ -206,7 +205,8 @@ impl FromStr for Protocol {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut all = Self::ALL.into_iter();
         let known = all.find(|p| p.label().eq_ignore_ascii_case(text));
-        known.ok_or_else(|| meaningless(format!("{text:?} is no protocol: tcp, udp or sctp")))
+        let fault = || format!("{text:?} is no protocol: tcp, udp or sctp");
+        known.ok_or_else(|| ManifestError::Meaningless(fault()))
     }
 }
 
@@ -238,12 +238,8 @@ impl Policy {
         let selector = serde_json::from_value(read("podSelector"));
         let selector = selector.ok().filter(|s: &Selector| s.fault().is_none());
         let types = serde_json::from_value(read("policyTypes"));
-        let spec = Spec {
-            pod_selector: selector.unwrap_or_default(),
-            policy_types: Some(types.unwrap_or_else(|_| Direction::ALL.to_vec())),
-            ingress: None,
-            egress: None,
-        };
+        let types = types.unwrap_or_else(|_| Direction::ALL.to_vec());
+        let spec = Spec::without_rules(selector.unwrap_or_default(), types);
         Self { id, spec }
     }
 
@@ -265,12 +261,7 @@ impl Policy {
     /// The same selector in a policy that isolates nobody, to find out whom it selects.
     #[must_use]
     pub fn trial(&self) -> Self {
-        let spec = Spec {
-            pod_selector: self.spec.pod_selector.clone(),
-            policy_types: Some(Vec::new()),
-            ingress: None,
-            egress: None,
-        };
+        let spec = Spec::without_rules(self.spec.pod_selector.clone(), Vec::new());
         let id = self.id.trial();
         Self { id, spec }
     }
@@ -297,6 +288,15 @@ impl Policy {
 }
 
 impl Spec {
+    const fn without_rules(pod_selector: Selector, types: Vec<Direction>) -> Self {
+        Self {
+            pod_selector,
+            policy_types: Some(types),
+            ingress: None,
+            egress: None,
+        }
+    }
+
     /// Whether it isolates the containers it selects in this direction.
     pub(crate) fn isolates(&self, direction: Direction) -> bool {
         match (&self.policy_types, direction) {
@@ -332,17 +332,13 @@ impl Spec {
     fn check(&self) -> Result<(), ManifestError> {
         let peers = || self.all_rules().flat_map(|(peers, _)| peers);
         let selectors = peers().flat_map(|peer| [&peer.pod_selector, &peer.namespace_selector]);
+        let mut selectors = selectors.flatten().chain([&self.pod_selector]);
+        let mut ports = self.all_rules().flat_map(|(_, ports)| ports);
         let fault = selectors
-            .flatten()
-            .chain([&self.pod_selector])
-            .find_map(Selector::fault);
-        let fault = fault.or_else(|| peers().find_map(Peer::fault));
-        let fault = fault.or_else(|| {
-            self.all_rules()
-                .flat_map(|(_, ports)| ports)
-                .find_map(Port::fault)
-        });
-        fault.map_or(Ok(()), |fault| Err(meaningless(fault)))
+            .find_map(Selector::fault)
+            .or_else(|| peers().find_map(Peer::fault))
+            .or_else(|| ports.find_map(Port::fault));
+        fault.map_or(Ok(()), |fault| Err(ManifestError::Meaningless(fault)))
     }
 }
 
@@ -400,7 +396,7 @@ fn without_nulls(value: Value) -> Result<Value, ManifestError> {
                 let mut labels = labels.into_iter().flatten();
                 if let Some((label, _)) = labels.find(|(_, value)| value.is_null()) {
                     let fault = format!("the label {label} has no value: \"\" is an empty one");
-                    return Err(meaningless(fault));
+                    return Err(ManifestError::Meaningless(fault));
                 }
                 Ok((key, without_nulls(value)?))
             });
@@ -409,10 +405,6 @@ fn without_nulls(value: Value) -> Result<Value, ManifestError> {
         Value::Array(items) => items.into_iter().map(without_nulls).collect(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Ok(value),
     }
-}
-
-pub(crate) const fn meaningless(fault: String) -> ManifestError {
-    ManifestError::Meaningless(fault)
 }
 
 fn version() -> String {

@@ -194,26 +194,16 @@ fn ports(rule: &Rule) -> Vec<String> {
     let Some(ports) = &rule.ports else {
         return vec![String::new()];
     };
-    let way = |ports: &Ports| {
-        let Ports {
-            protocol,
-            first,
-            last,
-        } = ports;
-        match (first, last) {
-            (0, &u16::MAX) => format!("meta l4proto {} ", protocol.number()),
-            (first, last) if first == last => format!("{} dport {first} ", protocol.label()),
-            (first, last) => format!("{} dport {first}-{last} ", protocol.label()),
-        }
+    let way = |ports: &Ports| match (ports.protocol, ports.first, ports.last) {
+        (protocol, 0, u16::MAX) => format!("meta l4proto {} ", protocol.number()),
+        (protocol, first, last) if first == last => format!("{protocol} dport {first} "),
+        (protocol, first, last) => format!("{protocol} dport {first}-{last} "),
     };
     ports.iter().map(way).collect()
 }
 
 const fn family(addr: IpAddr) -> &'static str {
-    match addr {
-        IpAddr::V4(_) => "ip",
-        IpAddr::V6(_) => "ip6",
-    }
+    if addr.is_ipv4() { "ip" } else { "ip6" }
 }
 
 /// The table that all of it is in.
