@@ -14,7 +14,6 @@ pub(crate) mod passwords;
 pub(crate) mod peers;
 pub(crate) mod policy;
 pub(crate) mod service;
-mod settings;
 pub(crate) mod setup;
 mod status;
 
@@ -30,19 +29,18 @@ use weft_plugin::list::Which;
 use weft_plugin::{AddressSpec, ParseAddressError, ParseTargetError, Target};
 use weft_wire::NetworkKey;
 
-use self::diagnosis::{CHECK_HELP, CheckArgs, PING_HELP, PingArgs, TRACE_HELP, TraceArgs};
-use self::gateway::{GATEWAY_HELP, GatewayArgs};
-use self::migrate::MigrateArgs;
-use self::passwords::{PASSWORD_HELP, PasswordArgs};
-use self::peers::{ConnectArgs, ForgetArgs, RevokeArgs, RmpeerArgs};
-use self::policy::{POLICY_HELP, PolicyArgs};
-use self::service::{SERVICE_HELP, ServiceArgs};
-pub use self::settings::SetArgs;
+use self::diagnosis::{CHECK_HELP, CheckArgs, PING_HELP, TRACE_HELP, TraceArgs};
+use self::gateway::{GATEWAY_HELP, GatewayCommand};
+use self::migrate::Step;
+use self::passwords::{PASSWORD_HELP, PasswordCommand};
+use self::peers::{ConnectArgs, RevokeArgs};
+use self::policy::{POLICY_HELP, PolicyCommand};
+use self::service::{SERVICE_HELP, ServiceCommand};
 use self::setup::{SetupArgs, SetupCniArgs};
 pub use self::status::{PartCommand, ReportArgs, StatusArgs, StatusPart};
 use crate::capture::{CAPTURE_HELP, CaptureArgs};
 use crate::launch::LogLevel;
-use crate::topology::TopologyArgs;
+use crate::topology::TopologyFormat;
 use crate::typed::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, Ifname, socket};
 use crate::values::duration;
 use crate::watch::{WATCH_HELP, WatchArgs};
@@ -78,7 +76,11 @@ pub enum ClientCommand {
     /// `weft status connections` shows how that goes. They are kept until `weft forget`.
     Connect(ConnectArgs),
     /// Stop connecting to peers; open connections stay up
-    Forget(ForgetArgs),
+    Forget {
+        /// Peers, written as they were given to `launch` or `connect`
+        #[arg(value_name = "PEER", required = true, value_delimiter = ',')]
+        peers: Vec<String>,
+    },
     /// Wait until the address range is divided among the peers
     ///
     /// Run it once on a new cluster if the first container must not wait for that.
@@ -89,7 +91,11 @@ pub enum ClientCommand {
     /// This peer takes over their addresses at once, and they stop being electors. If one does come back, its
     /// containers lose the addresses that were given out again. Without this command the electors take a dead peer over
     /// a day after they last heard of it.
-    Rmpeer(RmpeerArgs),
+    Rmpeer {
+        /// Names or nicknames of peers; see `weft status ipam`
+        #[arg(value_name = "PEER", required = true)]
+        peers: Vec<String>,
+    },
     /// Shut hosts out for good, though they know the password
     ///
     /// All other hosts within reach get a new password at once, and keep their connections; it is printed. The hosts that
@@ -100,7 +106,11 @@ pub enum ClientCommand {
     ///
     /// A range made by `net:SUBNET` or by Docker goes by itself a day after it was used last. One of
     /// --ipalloc-range goes when no host is launched with it any more.
-    Rmrange(RmrangeArgs),
+    Rmrange {
+        /// Address ranges, as `weft status ipam` shows them
+        #[arg(value_name = "SUBNET", required = true)]
+        ranges: Vec<Cidr>,
+    },
     /// Put a container on the network, and print its addresses
     ///
     /// It gets an interface `ethwe`. Attaching again adds further addresses.
@@ -108,15 +118,27 @@ pub enum ClientCommand {
     Attach(AttachArgs),
     /// Take a container, or some of its addresses, off the network, and print them
     #[command(after_help = DETACH_HELP, override_usage = "weft detach [OPTIONS] [ADDR]... <CONTAINER>")]
-    Detach(DetachArgs),
+    Detach {
+        /// Addresses to take away, then the container.
+        #[arg(value_name = "ADDR|CONTAINER", required = true, hide = true)]
+        operands: Vec<AddressOrTarget>,
+    },
     /// Give the host itself an address on the network, and print it
     #[command(after_help = ADDRESS_HELP, disable_help_flag = true)]
     Expose(ExposeArgs),
     /// Remove the host's address from the network, and print it
     #[command(after_help = ADDRESS_HELP)]
-    Hide(HideArgs),
+    Hide {
+        /// Addresses to take back [default: net:default, all that are of the default subnet]
+        #[arg(value_name = "ADDR", value_delimiter = ',', value_parser = address_spec)]
+        addresses: Vec<AddressSpec>,
+    },
     /// List what is on the network on this host: name, MAC, addresses
-    Ps(PsArgs),
+    Ps {
+        /// Containers to show [default: all, and the host as weft:expose]
+        #[arg(value_name = "TARGET")]
+        targets: Vec<Which>,
+    },
     /// Give a container or an address a name
     ///
     /// With a container: its addresses [default: all it holds] and its name [default: what Docker calls
@@ -129,7 +151,11 @@ pub enum ClientCommand {
     #[command(disable_help_flag = true)]
     DnsRemove(DnsNameArgs),
     /// Print the addresses of a name, one a line; exit code 4 if there are none
-    DnsLookup(DnsLookupArgs),
+    DnsLookup {
+        /// The name, with or without the domain
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
     /// Print the options that let `docker run` use weft's names: --dns and --dns-search
     #[command(disable_help_flag = true)]
     DnsArgs(DnsArgsArgs),
@@ -137,7 +163,11 @@ pub enum ClientCommand {
     ///
     /// Prints shell variables that send Docker's commands through weft's proxy. Everything else
     /// works as before; -e WEFT_CIDR=none keeps a container off the network.
-    Env(EnvArgs),
+    Env {
+        /// Print what takes it back: `eval $(weft env --restore)`
+        #[arg(long)]
+        restore: bool,
+    },
     /// Print the option that sends a `docker` command through weft's proxy: `docker $(weft config) run`
     #[command(hide = true)]
     Config,
@@ -147,12 +177,20 @@ pub enum ClientCommand {
     /// Connect another bridge of this host to the network, such as docker0 with its containers
     ///
     /// Containers there need addresses of their own in the network's range to use it.
-    AttachBridge(AttachBridgeArgs),
+    AttachBridge {
+        /// The other bridge
+        #[arg(value_name = "BRIDGE", default_value = "docker0")]
+        bridge: Ifname,
+        /// Take it off again
+        #[arg(long)]
+        undo: bool,
+    },
     /// Print which kind of bridge containers are on
     #[command(hide = true)]
     BridgeType,
     /// Move a running cluster of Weave Net to weft, host by host
-    Migrate(MigrateArgs),
+    #[command(subcommand)]
+    Migrate(Step),
     /// Set up Docker, podman or Kubernetes on this host to use weft
     Setup(SetupArgs),
     /// The same as `setup cni`
@@ -164,7 +202,11 @@ pub enum ClientCommand {
     ///
     /// If it does not answer, shows the step that fails: name, address, host, path or container.
     #[command(after_help = PING_HELP)]
-    Ping(PingArgs),
+    Ping {
+        /// Name or address of a container, or name of a host
+        #[arg(value_name = "NAME")]
+        target: String,
+    },
     /// Find out, step by step, why a container of this host cannot reach another one
     ///
     /// Checks its interface, the policies of both containers, the path between their hosts, and whether the other one
@@ -184,7 +226,11 @@ pub enum ClientCommand {
     /// Print everything about the router as JSON
     Report(ReportArgs),
     /// Print a picture of the hosts and their connections
-    Topology(TopologyArgs),
+    Topology {
+        /// What is printed
+        #[arg(long, value_name = "FORMAT", default_value = "dot")]
+        format: TopologyFormat,
+    },
     /// Show the connections of this host's containers as they happen, and which get no answer
     ///
     /// Prints each connection, datagram and ping once it is answered or refused, or after three seconds without an
@@ -200,7 +246,14 @@ pub enum ClientCommand {
     /// variables win over it. `systemctl reload weft` has the router take over what changed there.
     Settings,
     /// Change a setting of the running router, until it is reloaded or restarted
-    Set(SetArgs),
+    Set {
+        /// advertise-address, conn-limit, log-level, peers or trusted-subnets
+        #[arg(value_name = "SETTING")]
+        name: String,
+        /// As for `weft launch`; without a value the default applies again
+        #[arg(value_name = "VALUE")]
+        values: Vec<String>,
+    },
     /// Change what the running router logs, until it is started anew
     LogLevel {
         /// Lines of this level and above
@@ -211,21 +264,25 @@ pub enum ClientCommand {
     ///
     /// Containers that no policy selects are not restricted. For a selected one, only traffic that a rule of one of its
     /// policies allows passes.
-    #[command(after_help = POLICY_HELP)]
-    Policy(PolicyArgs),
+    #[command(subcommand, after_help = POLICY_HELP)]
+    Policy(PolicyCommand),
     /// Give containers one fixed source address outside the network, or routes to other subnets
     ///
     /// One host carries a gateway; when it fails, the next one takes over within seconds.
-    #[command(after_help = GATEWAY_HELP)]
-    Gateway(GatewayArgs),
+    #[command(subcommand, after_help = GATEWAY_HELP)]
+    Gateway(GatewayCommand),
     /// Give all containers with a label one name and one address, on all hosts
     ///
     /// Each connection goes to one of them, chosen at random in the client's kernel. It sees the client's address.
-    #[command(after_help = SERVICE_HELP)]
-    Service(ServiceArgs),
+    #[command(subcommand, after_help = SERVICE_HELP)]
+    Service(ServiceCommand),
     /// Print a fresh password of 128 bits, or replace the network's
     #[command(after_help = PASSWORD_HELP)]
-    Password(PasswordArgs),
+    Password {
+        /// What to do with the network's passwords.
+        #[command(subcommand)]
+        what: Option<PasswordCommand>,
+    },
 }
 
 /// Arguments of `reset`.
@@ -269,14 +326,6 @@ pub struct ResetArgs {
     pub plugin_socket: PathBuf,
 }
 
-/// Arguments of `rmrange`.
-#[derive(Debug, Clone, Args)]
-pub struct RmrangeArgs {
-    /// Address ranges, as `weft status ipam` shows them
-    #[arg(value_name = "SUBNET", required = true)]
-    pub ranges: Vec<Cidr>,
-}
-
 /// Arguments of `attach`.
 #[derive(Debug, Clone, Args)]
 pub struct AttachArgs {
@@ -310,25 +359,6 @@ pub struct AttachArgs {
     pub weave: AttachFlags,
 }
 
-/// Arguments of `attach-bridge`.
-#[derive(Debug, Clone, Args)]
-pub struct AttachBridgeArgs {
-    /// The other bridge
-    #[arg(value_name = "BRIDGE", default_value = "docker0")]
-    pub bridge: Ifname,
-    /// Take it off again
-    #[arg(long)]
-    pub undo: bool,
-}
-
-/// Arguments of `detach`.
-#[derive(Debug, Clone, Args)]
-pub struct DetachArgs {
-    /// Addresses to take away, then the container.
-    #[arg(value_name = "ADDR|CONTAINER", required = true, hide = true)]
-    pub operands: Vec<AddressOrTarget>,
-}
-
 /// Arguments of `expose`.
 #[derive(Debug, Clone, Args)]
 pub struct ExposeArgs {
@@ -346,22 +376,6 @@ pub struct ExposeArgs {
     help: Option<bool>,
 }
 
-/// Arguments of `hide`.
-#[derive(Debug, Clone, Args)]
-pub struct HideArgs {
-    /// Addresses to take back [default: net:default, all that are of the default subnet]
-    #[arg(value_name = "ADDR", value_delimiter = ',', value_parser = address_spec)]
-    pub addresses: Vec<AddressSpec>,
-}
-
-/// Arguments of `ps`.
-#[derive(Debug, Clone, Args)]
-pub struct PsArgs {
-    /// Containers to show [default: all, and the host as weft:expose]
-    #[arg(value_name = "TARGET")]
-    pub targets: Vec<Which>,
-}
-
 /// Arguments of `dns-add` and `dns-remove`.
 #[derive(Debug, Clone, Args)]
 pub struct DnsNameArgs {
@@ -376,14 +390,6 @@ pub struct DnsNameArgs {
     help: Option<bool>,
 }
 
-/// Arguments of `dns-lookup`.
-#[derive(Debug, Clone, Args)]
-pub struct DnsLookupArgs {
-    /// The name, with or without the domain
-    #[arg(value_name = "NAME")]
-    pub name: String,
-}
-
 /// Arguments of `dns-args`.
 #[derive(Debug, Clone, Args)]
 pub struct DnsArgsArgs {
@@ -393,14 +399,6 @@ pub struct DnsArgsArgs {
     /// Print help
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
-}
-
-/// Arguments of `env`.
-#[derive(Debug, Clone, Args)]
-pub struct EnvArgs {
-    /// Print what takes it back: `eval $(weft env --restore)`
-    #[arg(long)]
-    pub restore: bool,
 }
 
 /// An operand of `attach` and `detach`.

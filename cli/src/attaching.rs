@@ -13,9 +13,10 @@ use weft_plugin::expose::{Masquerade, expose};
 use weft_plugin::runtime::hosts;
 use weft_plugin::{AddressSpec, Container, Target};
 
-use crate::args::{AttachArgs, AttachBridgeArgs, DetachArgs, ExposeArgs};
+use crate::args::{AddressOrTarget, AttachArgs, ExposeArgs};
 use crate::caller::{Caller, Done, call};
 use crate::operands::operands;
+use crate::typed::Ifname;
 
 impl Caller {
     pub(crate) async fn attach(&mut self, args: AttachArgs) -> Done {
@@ -60,8 +61,7 @@ impl Caller {
         self.addresses(attached.addresses)
     }
 
-    pub(crate) async fn detach(&mut self, args: DetachArgs) -> Done {
-        let (addresses, target) = operands(args.operands)?;
+    pub(crate) async fn detach(&mut self, given: Vec<AddressOrTarget>) -> Done { let (addresses, target) = operands(given)?;
         let taken = detach(&self.client, &target, &addresses).await?;
         for spec in &addresses {
             let is_it =
@@ -78,10 +78,10 @@ impl Caller {
         self.addresses(taken)
     }
 
-    pub(crate) async fn attach_bridge(&mut self, args: &AttachBridgeArgs) -> Done {
-        let (links, other) = (Netlink::new()?, args.bridge.as_str());
+    pub(crate) async fn attach_bridge(&mut self, bridge: &Ifname, undo: bool) -> Done {
+        let (links, other) = (Netlink::new()?, bridge.as_str());
         let list = bridge_link::list_beside(self.client.socket());
-        if args.undo {
+        if undo {
             if !bridge_link::part(&links, &list, other).await? {
                 let note = format!("{other} was not on the network");
                 self.output.note(&note);

@@ -28,8 +28,8 @@ impl Caller {
             password: Option<String>,
         }
         match what {
-            PasswordCommand::Add(args) => {
-                let (password, made) = given_or_fresh(args.password_file.as_deref())?;
+            PasswordCommand::Add { password_file } => {
+                let (password, made) = given_or_fresh(password_file.as_deref())?;
                 let id = self.client.add_password(&AddPassword { password }).await?;
                 self.output.note(&format!(
                     "all hosts accept password {id} as well; put it where each host reads its own from, then remove the old one: weft password list"
@@ -50,9 +50,9 @@ impl Caller {
                     all.passwords.iter().map(line).collect()
                 })
             }
-            PasswordCommand::Remove(args) => {
-                let how = RemovePassword { force: args.force };
-                Ok(self.client.remove_password(&args.id, how).await?)
+            PasswordCommand::Remove { id, force } => {
+                let how = RemovePassword { force };
+                Ok(self.client.remove_password(&id, how).await?)
             }
         }
     }

@@ -13,7 +13,6 @@ use weft_plugin::expose::hide;
 use weft_plugin::list::{Listed, list};
 use weft_plugin::names;
 
-use crate::args::passwords::PasswordArgs;
 use crate::args::peers::ConnectArgs;
 use crate::args::{ClientCommand, GlobalArgs, ReportArgs, StatusPart};
 use crate::caller::{Caller, Done, Missing, call, exit_code};
@@ -69,7 +68,7 @@ impl Caller {
             }
             ClientCommand::Version => self.version().await,
             ClientCommand::Connect(args) => self.connect(args).await,
-            ClientCommand::Forget(args) => self.forget(args.peers).await,
+            ClientCommand::Forget { peers } => self.forget(peers).await,
             ClientCommand::Prime => Ok(client.prime().await?),
             ClientCommand::Watch(args) => {
                 let output = &mut self.output;
@@ -90,34 +89,28 @@ impl Caller {
                 let found = client.settings().await?;
                 self.show(&found, |found| settings::text(&found.settings))
             }
-            ClientCommand::Set(args) => {
-                let (name, value) = (args.name.replace('_', "-"), args.values.join(","));
+            ClientCommand::Set { name, values } => { let (name, value) = (name.replace('_', "-"), values.join(","));
                 let request = weft_api::types::ChangeSetting { value };
                 Ok(client.change_setting(&name, &request).await?)
             }
             ClientCommand::LogLevel { level } => Ok(client.set_log_level(level.into()).await?),
-            ClientCommand::Rmpeer(args) => self.rmpeer(&args.peers).await,
+            ClientCommand::Rmpeer { peers } => self.rmpeer(&peers).await,
             ClientCommand::Revoke(args) => self.revoke(args).await,
-            ClientCommand::Rmrange(args) => {
-                for range in args.ranges {
+            ClientCommand::Rmrange { ranges } => { for range in ranges {
                     client.remove_pool(range).await?;
                 }
                 Ok(())
             }
             ClientCommand::Attach(args) => self.attach(args).await,
-            ClientCommand::Detach(args) => self.detach(args).await,
+            ClientCommand::Detach { operands } => self.detach(operands).await,
             ClientCommand::Expose(args) => self.expose(args).await,
-            ClientCommand::Hide(args) => {
-                let taken = hide(client, &args.addresses).await?;
+            ClientCommand::Hide { addresses } => { let taken = hide(client, &addresses).await?;
                 if taken.is_empty() {
                     self.output.note(NOTHING_HIDDEN);
                 }
                 self.addresses(taken)
             }
-            ClientCommand::Ps(args) => {
-                let listed = list(client, &args.targets).await?;
-                self.ps(listed)
-            }
+            ClientCommand::Ps { targets } => self.ps(list(client, &targets).await?),
             ClientCommand::DnsAdd(args) => {
                 names::add(client, &name_args(args)?).await?;
                 Ok(())
@@ -129,19 +122,19 @@ impl Caller {
                 }
                 Ok(())
             }
-            ClientCommand::DnsLookup(args) => self.dns_lookup(&args.name).await,
+            ClientCommand::DnsLookup { name } => self.dns_lookup(&name).await,
             ClientCommand::DnsArgs(_) => self.dns_args().await,
             ClientCommand::Config => self.config().await,
             ClientCommand::DockerBridgeIp => self.docker_bridge_ip().await,
-            ClientCommand::Env(args) => self.env(args.restore).await,
-            ClientCommand::AttachBridge(args) => self.attach_bridge(&args).await,
+            ClientCommand::Env { restore } => self.env(restore).await,
+            ClientCommand::AttachBridge { bridge, undo } => self.attach_bridge(&bridge, undo).await,
             ClientCommand::BridgeType => self.show(&"bridge", |kind| format!("{kind}\n")),
-            ClientCommand::Migrate(args) => self.migrate(args.step).await,
+            ClientCommand::Migrate(step) => self.migrate(step).await,
             ClientCommand::Setup(args) => self.setup(args).await,
             ClientCommand::SetupCni(args) => self.setup_cni(&args),
             ClientCommand::Status(args) if args.check => self.status_check().await,
             ClientCommand::Status(args) => self.status(args.part).await,
-            ClientCommand::Ping(args) => self.ping(&args.target).await,
+            ClientCommand::Ping { target } => self.ping(&target).await,
             ClientCommand::Trace(args) => self.trace(&args).await,
             ClientCommand::Check(args) => self.check(&args).await,
             ClientCommand::Part(part) => self.status(Some(part.into())).await,
@@ -149,19 +142,19 @@ impl Caller {
                 bundle: Some(file), ..
             }) => self.bundle(&file).await,
             ClientCommand::Report(args) => self.report(args.format).await,
-            ClientCommand::Topology(args) => {
+            ClientCommand::Topology { format } => {
                 let router = self.client.status().await?.router;
-                let picture = match args.format {
+                let picture = match format {
                     TopologyFormat::Dot => topology::dot(&router),
                     TopologyFormat::Svg => topology::svg(&router),
                 };
                 Ok(self.output.text(&picture)?)
             }
-            ClientCommand::Policy(args) => self.policy(args.what).await,
-            ClientCommand::Gateway(args) => self.gateway(args.what).await,
-            ClientCommand::Service(args) => self.service(args.what).await,
-            ClientCommand::Password(PasswordArgs { what: None }) => self.password(),
-            ClientCommand::Password(PasswordArgs { what: Some(what) }) => {
+            ClientCommand::Policy(what) => self.policy(what).await,
+            ClientCommand::Gateway(what) => self.gateway(what).await,
+            ClientCommand::Service(what) => self.service(what).await,
+            ClientCommand::Password { what: None } => self.password(),
+            ClientCommand::Password { what: Some(what) } => {
                 self.passwords(what).await
             }
         }

@@ -4,17 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::f64::consts::TAU;
 use std::fmt::Write;
 
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 use weft_api::report::{Reach, Router};
 use weft_wire::PeerName;
-
-/// Arguments of `topology`.
-#[derive(Debug, Clone, Args)]
-pub struct TopologyArgs {
-    /// What is printed
-    #[arg(long, value_name = "FORMAT", default_value = "dot")]
-    pub format: TopologyFormat,
-}
 
 /// A format for pictures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

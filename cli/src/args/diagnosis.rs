@@ -7,14 +7,6 @@ use clap::Args;
 use super::policy::{Destination, destination};
 use crate::values::duration;
 
-/// Arguments of `ping`.
-#[derive(Debug, Clone, Args)]
-pub struct PingArgs {
-    /// Name or address of a container, or name of a host
-    #[arg(value_name = "NAME")]
-    pub target: String,
-}
-
 /// Arguments of `trace`.
 #[derive(Debug, Clone, Args)]
 pub struct TraceArgs {

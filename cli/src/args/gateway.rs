@@ -5,16 +5,9 @@ use std::net::IpAddr;
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
 
+use super::label;
 use crate::typed::Ifname;
 use crate::values::address;
-
-/// Arguments of `gateway`.
-#[derive(Debug, Clone, Args)]
-pub struct GatewayArgs {
-    /// What to do with gateways.
-    #[command(subcommand)]
-    pub what: GatewayCommand,
-}
 
 /// The subcommands of `weft gateway`.
 #[derive(Debug, Clone, Subcommand)]
@@ -79,10 +72,9 @@ fn users(text: &str) -> Result<Users, String> {
     if text.eq_ignore_ascii_case("all") {
         return Ok(Users::All);
     }
-    let label = text.split_once('=').filter(|(key, _)| !key.is_empty());
-    let label =
-        label.ok_or_else(|| format!("{text:?} is no label such as role=web, and not `all`"));
-    label.map(|(key, value)| Users::Label(key.to_owned(), value.to_owned()))
+    let (key, value) =
+        label(text).map_err(|_| format!("{text:?} is no label such as role=web, and not `all`"))?;
+    Ok(Users::Label(key, value))
 }
 
 pub(crate) const GATEWAY_HELP: &str = "\

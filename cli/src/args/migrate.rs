@@ -1,14 +1,6 @@
 //! The arguments of `weft migrate`.
 
-use clap::{Args, Subcommand};
-
-/// Arguments of `migrate`.
-#[derive(Debug, Clone, Args)]
-pub struct MigrateArgs {
-    /// Which step.
-    #[command(subcommand)]
-    pub step: Step,
-}
+use clap::Subcommand;
 
 /// The steps of a move.
 #[derive(Debug, Clone, Subcommand)]

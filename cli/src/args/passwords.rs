@@ -2,15 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
-
-/// Arguments of `password`.
-#[derive(Debug, Clone, Args)]
-pub struct PasswordArgs {
-    /// What to do with the network's passwords.
-    #[command(subcommand)]
-    pub what: Option<PasswordCommand>,
-}
+use clap::Subcommand;
 
 /// How the network's password is replaced.
 #[derive(Debug, Clone, Subcommand)]
@@ -18,30 +10,22 @@ pub enum PasswordCommand {
     /// Have another password let hosts in, and print it if it is a new one
     ///
     /// All hosts accept both from then on. Connections stay as they are.
-    Add(AddPasswordArgs),
+    Add {
+        /// Read it from the first line of this file [default: make one]
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
+    },
     /// List the passwords that let hosts in, by their ids
     List,
     /// Have a password let nobody in any more
-    Remove(RemovePasswordArgs),
-}
-
-/// Arguments of `password add`.
-#[derive(Debug, Clone, Args)]
-pub struct AddPasswordArgs {
-    /// Read it from the first line of this file [default: make one]
-    #[arg(long, value_name = "FILE")]
-    pub password_file: Option<PathBuf>,
-}
-
-/// Arguments of `password remove`.
-#[derive(Debug, Clone, Args)]
-pub struct RemovePasswordArgs {
-    /// What `weft password list` calls it
-    #[arg(value_name = "ID")]
-    pub id: String,
-    /// Leave hosts out that know no other password
-    #[arg(long)]
-    pub force: bool,
+    Remove {
+        /// What `weft password list` calls it
+        #[arg(value_name = "ID")]
+        id: String,
+        /// Leave hosts out that know no other password
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 pub(crate) const PASSWORD_HELP: &str = "\

@@ -1,4 +1,4 @@
-//! The arguments of commands about other hosts: `connect`, `forget`, `rmpeer` and `revoke`.
+//! The arguments of commands about other hosts: `connect` and `revoke`.
 
 use std::path::PathBuf;
 
@@ -12,22 +12,6 @@ pub struct ConnectArgs {
     pub replace: bool,
     /// Peers, as HOST[:PORT]; a host name is looked up anew at every try, and without a port it is this router's own
     #[arg(value_name = "PEER", required = true, value_delimiter = ',')]
-    pub peers: Vec<String>,
-}
-
-/// Arguments of `forget`.
-#[derive(Debug, Clone, Args)]
-pub struct ForgetArgs {
-    /// Peers, written as they were given to `launch` or `connect`
-    #[arg(value_name = "PEER", required = true, value_delimiter = ',')]
-    pub peers: Vec<String>,
-}
-
-/// Arguments of `rmpeer`.
-#[derive(Debug, Clone, Args)]
-pub struct RmpeerArgs {
-    /// Names or nicknames of peers; see `weft status ipam`
-    #[arg(value_name = "PEER", required = true)]
     pub peers: Vec<String>,
 }
 

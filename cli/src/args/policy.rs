@@ -4,14 +4,6 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-/// Arguments of `policy`.
-#[derive(Debug, Clone, Args)]
-pub struct PolicyArgs {
-    /// What to do with policies.
-    #[command(subcommand)]
-    pub what: PolicyCommand,
-}
-
 /// The subcommands of `weft policy`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum PolicyCommand {
@@ -77,23 +69,19 @@ pub struct Destination {
 
 /// `web:80`, `10.32.0.5:53/udp`, `[fd00::1]:80`, or no port.
 pub(crate) fn destination(text: &str) -> Result<Destination, String> {
-    let whole = |target: &str| Destination {
+    let to = |target: &str, port| Destination {
         target: target.trim_matches(['[', ']']).to_owned(),
-        port: None,
+        port,
     };
     let is_address = text.parse::<std::net::Ipv6Addr>().is_ok();
     let Some((target, port)) = text.rsplit_once(':').filter(|_| !is_address) else {
-        return Ok(whole(text));
+        return Ok(to(text, None));
     };
     let (port, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
     let port = port.parse().ok().filter(|port| *port > 0);
     let port =
         port.ok_or_else(|| format!("{text:?} does not end in a port, such as :80 or :53/udp"))?;
-    let port = Some((protocol.to_lowercase(), port));
-    Ok(Destination {
-        port,
-        ..whole(target)
-    })
+    Ok(to(target, Some((protocol.to_lowercase(), port))))
 }
 
 pub(crate) const POLICY_HELP: &str = "\

@@ -6,14 +6,6 @@ use weft_api::service::Port;
 
 use super::label;
 
-/// Arguments of `service`.
-#[derive(Debug, Clone, Args)]
-pub struct ServiceArgs {
-    /// What to do with services.
-    #[command(subcommand)]
-    pub what: ServiceCommand,
-}
-
 /// The subcommands of `weft service`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ServiceCommand {
