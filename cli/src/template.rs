@@ -24,7 +24,7 @@ pub enum TemplateError {
     #[error("in the format, the {{{{ before {0:?} is never closed by }}}}")]
     Unclosed(String),
     /// A path leads nowhere.
-    #[error("in the format, {{{{{path}}}}} leads nowhere: {whole} has {known}", whole = Whole(parent))]
+    #[error("in the format, {{{{{path}}}}} leads nowhere: {whole} has {known}", whole = if parent.is_empty() { "the report" } else { parent })]
     Nowhere {
         /// The path as written.
         path: String,
@@ -44,19 +44,6 @@ pub enum TemplateError {
 /// It is not closed, an action is not understood, or a path leads nowhere.
 pub fn fill(template: &str, report: &Value) -> Result<String, TemplateError> {
     eval::fill(&parse::parse(template)?, report)
-}
-
-/// A path, or the whole report for an empty one.
-struct Whole<'a>(&'a str);
-
-impl std::fmt::Display for Whole<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if self.0.is_empty() {
-            "the report"
-        } else {
-            self.0
-        })
-    }
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! Fills a template that was read.
 
 use std::cmp::Ordering;
+use std::iter::from_fn;
 
 use serde_json::Value;
 
 use super::TemplateError;
-use super::parse::{Block, Node, Pipeline, Start, Term};
+use super::parse::{Block, Kind, Node, Pipeline, Start, Term};
 
 /// Fills in the values of a report.
 pub(super) fn fill(nodes: &[Node], report: &Value) -> Result<String, TemplateError> {
@@ -40,9 +41,9 @@ impl Scope<'_> {
                     let value = self.pipeline(pipeline)?;
                     self.variables.push((name.clone(), value));
                 }
-                Node::Block { .. } => {
+                Node::Block(block) => {
                     let known = self.variables.len();
-                    self.block(node)?;
+                    self.block(block)?;
                     self.variables.truncate(known);
                 }
             }
@@ -50,35 +51,25 @@ impl Scope<'_> {
         Ok(())
     }
 
-    fn block(&mut self, node: &Node) -> Result<(), TemplateError> {
-        let Node::Block {
-            kind,
-            names,
-            over,
-            body,
-            otherwise,
-        } = node
-        else {
-            return Ok(());
-        };
-        let value = self.pipeline(over)?;
+    fn block(&mut self, block: &Block) -> Result<(), TemplateError> {
+        let value = self.pipeline(&block.over)?;
         if !is_true(&value) {
-            return self.nodes(otherwise);
+            return self.nodes(&block.otherwise);
         }
-        let items = match (kind, value) {
-            (Block::Range, Value::Array(items)) => {
+        let items = match (block.kind, value) {
+            (Kind::Range, Value::Array(items)) => {
                 let numbered = items.into_iter().enumerate();
                 numbered.map(|(at, item)| (at.into(), item)).collect()
             }
-            (Block::Range, Value::Object(fields)) => {
+            (Kind::Range, Value::Object(fields)) => {
                 let fields = fields.into_iter();
                 fields.map(|(name, item)| (name.into(), item)).collect()
             }
-            (Block::Range, _) => return Err(wrong(over, "this is no list")),
-            (Block::If | Block::With, value) => vec![(Value::Null, value)],
+            (Kind::Range, _) => return Err(wrong(&block.over, "this is no list")),
+            (Kind::If | Kind::With, value) => vec![(Value::Null, value)],
         };
         for (at, item) in items {
-            match names.as_slice() {
+            match block.names.as_slice() {
                 [] => {}
                 [name] => self.variables.push((name.clone(), item.clone())),
                 [position, name, ..] => {
@@ -86,11 +77,11 @@ impl Scope<'_> {
                     self.variables.push((name.clone(), item.clone()));
                 }
             }
-            if *kind == Block::If {
-                self.nodes(body)?;
+            if block.kind == Kind::If {
+                self.nodes(&block.body)?;
             } else {
                 self.here.push(item);
-                self.nodes(body)?;
+                self.nodes(&block.body)?;
                 self.here.pop();
             }
         }
@@ -268,14 +259,8 @@ fn formatted(format: &str, values: &[Value]) -> String {
             out.push(c);
             continue;
         }
-        let mut flags = String::new();
-        while let Some(flag) = chars.next_if(|c| "-+# 0".contains(*c)) {
-            flags.push(flag);
-        }
-        let mut width = String::new();
-        while let Some(digit) = chars.next_if(|c| c.is_ascii_digit() || *c == '.') {
-            width.push(digit);
-        }
+        let flags: String = from_fn(|| chars.next_if(|c| "-+# 0".contains(*c))).collect();
+        let width: String = from_fn(|| chars.next_if(|c| matches!(c, '0'..='9' | '.'))).collect();
         let width = width.split('.').next().and_then(|w| w.parse().ok());
         let width = width.unwrap_or(0).min(MAX_WIDTH);
         let text = match chars.next() {

@@ -21,18 +21,22 @@ pub(super) enum Node {
     Print(Pipeline),
     /// `$name := pipeline`.
     Set(String, Pipeline),
-    Block {
-        kind: Block,
-        /// The variables of a `range`: position and item, or the item alone.
-        names: Vec<String>,
-        over: Pipeline,
-        body: Vec<Node>,
-        otherwise: Vec<Node>,
-    },
+    Block(Block),
+}
+
+/// An `if`, `with` or `range`, up to its `end`.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Block {
+    pub(super) kind: Kind,
+    /// The variables of a `range`: position and item, or the item alone.
+    pub(super) names: Vec<String>,
+    pub(super) over: Pipeline,
+    pub(super) body: Vec<Node>,
+    pub(super) otherwise: Vec<Node>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Block {
+pub(super) enum Kind {
     If,
     With,
     Range,
@@ -65,10 +69,10 @@ pub(super) enum Start {
 
 /// Reads a whole template.
 pub(super) fn parse(template: &str) -> Result<Vec<Node>, TemplateError> {
-    let mut parts = split(template)?.into_iter().peekable();
-    let mut parser = Parser { depth: 0 };
-    let nodes = parser.nodes(&mut parts)?;
-    match parts.next() {
+    let parts = split(template)?.into_iter().peekable();
+    let mut parser = Parser { parts, depth: 0 };
+    let nodes = parser.nodes()?;
+    match parser.parts.next() {
         None => Ok(nodes),
         Some(Part::Text(text) | Part::Action(text)) => Err(TemplateError::Action(
             text,
@@ -85,48 +89,32 @@ enum Part {
 /// Takes the text apart at its braces; `{{-` and `-}}` take the blanks beside them away.
 fn split(template: &str) -> Result<Vec<Part>, TemplateError> {
     let mut parts = Vec::new();
-    let (mut rest, mut trims) = (template, false);
-    loop {
-        let (text, behind) = match rest.split_once("{{") {
-            Some((text, behind)) => (text, Some(behind)),
-            None => (rest, None),
+    let mut rest = template;
+    while let Some((text, behind)) = rest.split_once("{{") {
+        let (text, behind) = match behind.strip_prefix('-') {
+            Some(next) if next.starts_with(char::is_whitespace) => (text.trim_end(), next),
+            Some(_) | None => (text, behind),
         };
-        let mut text = if trims { text.trim_start() } else { text };
-        let action = behind.map(|behind| {
-            let minus = behind.strip_prefix('-');
-            let minus = minus.filter(|next| next.starts_with(char::is_whitespace));
-            (minus.is_some(), minus.unwrap_or(behind))
-        });
-        if action.is_some_and(|(minus, _)| minus) {
-            text = text.trim_end();
-        }
         if !text.is_empty() {
             parts.push(Part::Text(text.to_owned()));
         }
-        let Some((_, behind)) = action else {
-            return Ok(parts);
-        };
-        let end = end_of_action(behind).ok_or_else(|| {
-            let start = behind.chars().take(20).collect();
-            TemplateError::Unclosed(start)
-        })?;
-        let (action, next) = behind.split_at(end);
-        let action = match action.strip_suffix('-') {
-            Some(before) if before.ends_with(char::is_whitespace) => {
-                trims = true;
-                before
-            }
-            Some(_) | None => {
-                trims = false;
-                action
-            }
+        let unclosed = || TemplateError::Unclosed(behind.chars().take(20).collect());
+        let (action, next) = behind.split_at(end_of_action(behind).ok_or_else(unclosed)?);
+        let next = next.get(2..).unwrap_or_default();
+        let (action, next) = match action.strip_suffix('-') {
+            Some(before) if before.ends_with(char::is_whitespace) => (before, next.trim_start()),
+            Some(_) | None => (action, next),
         };
         let action = action.trim();
         if !(action.starts_with("/*") && action.ends_with("*/")) {
             parts.push(Part::Action(action.to_owned()));
         }
-        rest = next.get(2..).unwrap_or_default();
+        rest = next;
     }
+    if !rest.is_empty() {
+        parts.push(Part::Text(rest.to_owned()));
+    }
+    Ok(parts)
 }
 
 /// Where the braces close, those within quotes left out.
@@ -149,83 +137,73 @@ fn end_of_action(text: &str) -> Option<usize> {
 }
 
 struct Parser {
+    parts: std::iter::Peekable<std::vec::IntoIter<Part>>,
     depth: usize,
 }
 
-type Parts = std::iter::Peekable<std::vec::IntoIter<Part>>;
-
 impl Parser {
     /// Nodes up to an `else` or `end`, which is left.
-    fn nodes(&mut self, parts: &mut Parts) -> Result<Vec<Node>, TemplateError> {
+    fn nodes(&mut self) -> Result<Vec<Node>, TemplateError> {
         let mut nodes = Vec::new();
-        while let Some(part) = parts.next_if(|part| !ends_block(part)) {
+        while let Some(part) = self.parts.next_if(|part| !ends_block(part)) {
             nodes.push(match part {
                 Part::Text(text) => Node::Text(text),
-                Part::Action(action) => self.action(&action, parts)?,
+                Part::Action(action) => self.action(&action)?,
             });
         }
         Ok(nodes)
     }
 
-    fn action(&mut self, action: &str, parts: &mut Parts) -> Result<Node, TemplateError> {
+    fn action(&mut self, action: &str) -> Result<Node, TemplateError> {
         if action.is_empty() {
             // No step at all from the report is the report.
-            return self.action(".", parts);
+            return self.action(".");
         }
         let (word, rest) = first_word(action);
         let kind = match word {
-            "if" => Block::If,
-            "with" => Block::With,
-            "range" => Block::Range,
+            "if" => Kind::If,
+            "with" => Kind::With,
+            "range" => Kind::Range,
             _ => {
-                return match self.declaration(action)? {
-                    (names, over) if names.is_empty() => Ok(Node::Print(over)),
-                    (mut names, over) if names.len() == 1 => {
-                        Ok(Node::Set(names.pop().unwrap_or_default(), over))
-                    }
+                let (names, over) = self.declaration(action)?;
+                return match names.as_slice() {
+                    [] => Ok(Node::Print(over)),
+                    [name] => Ok(Node::Set(name.clone(), over)),
                     _ => Err(error(action, "only a range has two variables")),
                 };
             }
         };
-        self.block(kind, (action, rest), parts)
+        self.block(kind, action, rest)
     }
 
     /// A block whose opening action is `action`, with `rest` behind the keyword.
-    fn block(
-        &mut self,
-        kind: Block,
-        (action, rest): (&str, &str),
-        parts: &mut Parts,
-    ) -> Result<Node, TemplateError> {
+    fn block(&mut self, kind: Kind, action: &str, rest: &str) -> Result<Node, TemplateError> {
         self.enter(action)?;
         let (names, over) = self.declaration(rest)?;
-        let body = self.nodes(parts)?;
-        let mut otherwise = Vec::new();
-        match parts.next() {
-            Some(Part::Action(end)) if end == "end" => {}
+        let body = self.nodes()?;
+        let is_end = |part| matches!(part, Some(Part::Action(end)) if end == "end");
+        let (otherwise, is_closed) = match self.parts.next() {
             Some(Part::Action(other)) if other == "else" => {
-                otherwise = self.nodes(parts)?;
-                if !matches!(parts.next(), Some(Part::Action(end)) if end == "end") {
-                    return Err(error(action, "its {{end}} is missing"));
-                }
+                (self.nodes()?, is_end(self.parts.next()))
             }
             // The rest of the block is one of its own, with the same end.
             Some(Part::Action(other)) if other.starts_with("else if") => {
                 let condition = other.get("else if".len()..).unwrap_or_default();
-                otherwise.push(self.block(Block::If, (&other, condition), parts)?);
+                (vec![self.block(Kind::If, &other, condition)?], true)
             }
-            Some(Part::Action(_) | Part::Text(_)) | None => {
-                return Err(error(action, "its {{end}} is missing"));
-            }
+            other => (Vec::new(), is_end(other)),
+        };
+        if !is_closed {
+            return Err(error(action, "its {{end}} is missing"));
         }
         self.depth -= 1;
-        Ok(Node::Block {
+        Ok(Node::Block(Block {
             kind,
             names,
             over,
             body,
             otherwise,
-        })
+        }))
     }
 
     /// `$a, $b := pipeline`, or a pipeline alone.
