@@ -10,7 +10,7 @@ use weft_api::report::{Connection, ConnectionState};
 use weft_api::survey::{Host, Silence, Survey};
 
 use crate::greeting::OPEN;
-use crate::output::{Paint, count};
+use crate::output::{Paint, count, joined};
 use crate::typed;
 
 /// One thing that is not well.
@@ -86,21 +86,13 @@ impl Outcome {
         for Finding { hosts, problem } in &self.findings {
             text.push_str(&format!("{}: {problem}\n", paint.bad(&hosts.join(", "))));
         }
-        let versions = self.versions.iter();
-        let versions: Vec<String> = match self.versions.len() {
-            1 => versions
-                .map(|(version, _)| format!("weft {version}"))
-                .collect(),
-            _ => versions
-                .map(|(v, hosts)| format!("weft {v} on {hosts}"))
-                .collect(),
+        let version = |(version, hosts)| match self.versions.len() {
+            1 => format!("weft {version}"),
+            _ => format!("weft {version} on {hosts}"),
         };
-        let seen = format!(
-            "{}, {}, {}",
-            count(self.hosts, "host"),
-            count(self.links, "link"),
-            versions.join(", ")
-        );
+        let versions = joined(self.versions.iter().map(version), ", ");
+        let (hosts, links) = (count(self.hosts, "host"), count(self.links, "link"));
+        let seen = format!("{hosts}, {links}, {versions}");
         text + &match self.findings.len() {
             0 => format!("{}: {seen}\n", paint.good("all is well")),
             found => format!("{}: {seen}\n", paint.bad(&count(found, "problem"))),
@@ -196,36 +188,30 @@ fn is_up(a: &Host, b: &Host) -> bool {
 
 /// What is not well between two hosts. In a large mesh most pairs have no connection, which is as it should be.
 fn between(a: &Host, b: &Host) -> Option<Finding> {
-    let hosts = || vec![a.nickname.clone(), b.nickname.clone()];
+    let problem = problem_between(a, b)?;
+    let hosts = vec![a.nickname.clone(), b.nickname.clone()];
+    Some(Finding { hosts, problem })
+}
+
+fn problem_between(a: &Host, b: &Host) -> Option<String> {
     if !is_up(a, b) {
         let all = links(a, b).chain(links(b, a));
         // One that got further has more to say.
         let said = all.filter(|c| !c.info.is_empty() && !is_meant(&c.info));
         let said = said.min_by_key(|connection| connection.state)?;
-        let problem = with_remedy(&said.info, b.port);
-        return Some(Finding {
-            hosts: hosts(),
-            problem,
-        });
+        return Some(with_remedy(&said.info, b.port));
     }
     let up = [established(a, b), established(b, a)];
     let up = || up.iter().flatten();
     let wanted = a.mtu.min(b.mtu);
     if let Some(mtu) = up().filter_map(|c| c.mtu).min().filter(|mtu| *mtu < wanted) {
-        let problem = format!(
+        return Some(format!(
             "frames of more than {mtu} bytes are split between them, because the path carries no longer packets: \
              mend its MTU, or launch all hosts with --mtu {mtu}"
-        );
-        return Some(Finding {
-            hosts: hosts(),
-            problem,
-        });
+        ));
     }
     let info = up().map(|c| &c.info).find(|info| !info.is_empty())?;
-    Some(Finding {
-        hosts: hosts(),
-        problem: with_remedy(info, b.port),
-    })
+    Some(with_remedy(info, b.port))
 }
 
 /// What a connection says of itself, and what to do where it does not say that.

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::ensure;
 
 use crate::args::diagnosis::{CheckArgs, TraceArgs};
 use crate::caller::{Caller, Done, Missing};
 use crate::check::Outcome;
 use crate::greeting::OPEN;
+use crate::output::lines;
 use crate::ping;
 use crate::trace::{Trace, trace};
 
@@ -19,20 +20,13 @@ impl Caller {
     pub(crate) async fn status_check(&mut self) -> Done {
         let mut warnings = self.client.status().await?.warnings;
         warnings.retain(|warning| warning != OPEN);
-        self.show(&warnings, |warnings| {
-            warnings
-                .iter()
-                .map(|warning| format!("{warning}\n"))
-                .collect()
-        })?;
+        self.show(&warnings, |warnings| lines(warnings))?;
         found(warnings.len())
     }
 
     pub(crate) async fn ping(&mut self, target: &str) -> Done {
         let pongs = ping::ping(&self.client, target).await?;
-        self.show(&pongs, |pongs| {
-            pongs.iter().map(|pong| format!("{pong}\n")).collect()
-        })
+        self.show(&pongs, |pongs| lines(pongs))
     }
 
     pub(crate) async fn trace(&mut self, args: &TraceArgs) -> Done {
@@ -52,8 +46,7 @@ impl Caller {
                     .findings
                     .retain(|finding| before.findings.iter().any(|old| finding.is_again(old)));
             }
-            self.output
-                .show(&outcome, |outcome, paint| outcome.text(paint))?;
+            self.output.show(&outcome, Outcome::text)?;
             match args.every {
                 Some(pause) => tokio::time::sleep(pause).await,
                 None => return found(outcome.findings.len()),
@@ -76,8 +69,6 @@ impl Caller {
 
 /// Fails if problems were found, so that scripts need not read them.
 fn found(problems: usize) -> Done {
-    match problems {
-        0 => Ok(()),
-        _ => bail!("problems found: {problems}"),
-    }
+    ensure!(problems == 0, "problems found: {problems}");
+    Ok(())
 }

@@ -2,6 +2,8 @@
 
 use clap::Command;
 
+use crate::output::joined;
+
 /// A command as it is typed, and what comes of it.
 type Example = (&'static str, &'static str);
 
@@ -195,23 +197,12 @@ pub fn add(mut command: Command) -> Command {
 }
 
 fn text(examples: &[Example]) -> String {
-    let width = examples
-        .iter()
-        .map(|(typed, _)| typed.len())
-        .max()
-        .unwrap_or_default();
+    let widths = examples.iter().map(|(typed, _)| typed.len());
+    let width = widths.max().unwrap_or_default();
     let lines = examples.iter().map(|(typed, comes)| match *comes {
         "" => format!("  {typed}"),
         comes => format!("  {typed:width$}   {comes}"),
     });
-    let title = if examples.len() == 1 {
-        "Example:"
-    } else {
-        "Examples:"
-    };
-    [title.to_owned()]
-        .into_iter()
-        .chain(lines)
-        .collect::<Vec<_>>()
-        .join("\n")
+    let plural = if examples.len() == 1 { "" } else { "s" };
+    format!("Example{plural}:\n{}", joined(lines, "\n"))
 }

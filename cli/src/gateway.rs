@@ -9,7 +9,7 @@ use weft_api::gateway::{Gateway, GatewayInfo};
 
 use crate::args::gateway::{AddGatewayArgs, GatewayCommand, Users};
 use crate::caller::{Caller, Done};
-use crate::output::{count, table_with_trouble};
+use crate::output::{count, joined, table_with_trouble};
 use crate::status::span;
 
 impl Caller {
@@ -82,7 +82,7 @@ fn list(gateways: &[GatewayInfo]) -> String {
 
 fn row(info: &GatewayInfo) -> Vec<String> {
     let gateway = &info.gateway;
-    let to: Vec<_> = gateway.to.iter().map(Cidr::to_string).collect();
+    let to = joined(&gateway.to, ", ");
     let under = gateway.address.map(|address| format!(" as {address}"));
     let carrier = match &info.carrier {
         Some(carrier) => {
@@ -94,7 +94,7 @@ fn row(info: &GatewayInfo) -> Vec<String> {
         None => "carried by no host".to_owned(),
     };
     let users = count(info.containers.len(), "container");
-    let to = format!("to {}{}", to.join(", "), under.unwrap_or_default());
+    let to = format!("to {to}{}", under.unwrap_or_default());
     vec![gateway.name.clone(), to, carrier, users]
 }
 

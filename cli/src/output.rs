@@ -165,6 +165,17 @@ pub(crate) fn count(number: usize, what: &str) -> String {
     format!("{number} {what}{plural}")
 }
 
+/// Each item on a line of its own.
+pub(crate) fn lines(items: impl IntoIterator<Item: Display>) -> String {
+    items.into_iter().map(|item| format!("{item}\n")).collect()
+}
+
+/// The items with a separator between them.
+pub(crate) fn joined(items: impl IntoIterator<Item: Display>, separator: &str) -> String {
+    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    items.join(separator)
+}
+
 /// A table with a row for each of these, and what is wrong with it below.
 pub(crate) fn table_with_trouble<T>(
     all: &[T],
@@ -191,7 +202,7 @@ pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let line = |row: &Vec<String>| {
         let cells = row.iter().enumerate();
         let cells = cells.map(|(column, cell)| format!("{cell:0$}", width(column)));
-        format!("{}\n", cells.collect::<Vec<_>>().join("  ").trim_end())
+        format!("{}\n", joined(cells, "  ").trim_end())
     };
     rows.iter().map(line).collect()
 }

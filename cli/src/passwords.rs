@@ -4,20 +4,18 @@ use std::path::Path;
 
 use anyhow::anyhow;
 use serde::Serialize;
+use serde_json::json;
 use weft_api::types::{AddPassword, PasswordInfo, RemovePassword};
 
 use crate::args::passwords::PasswordCommand;
 use crate::caller::{Caller, Done};
 use crate::launch::read_password;
+use crate::output::lines;
 
 impl Caller {
     pub(crate) fn password(&mut self) -> Done {
-        #[derive(Serialize)]
-        struct Password {
-            password: String,
-        }
         let password = fresh_password()?;
-        self.show(&Password { password }, |p| format!("{}\n", p.password))
+        self.show(&json!({ "password": password }), |_| lines([&password]))
     }
 
     pub(crate) async fn passwords(&mut self, what: PasswordCommand) -> Done {
@@ -35,10 +33,7 @@ impl Caller {
                     "all hosts accept password {id} as well; put it where each host reads its own from, then remove the old one: weft password list"
                 ));
                 let added = Added { id, password: made };
-                self.show(&added, |added| {
-                    let password = added.password.as_ref();
-                    password.map_or_else(String::new, |password| format!("{password}\n"))
-                })
+                self.show(&added, |added| lines(&added.password))
             }
             PasswordCommand::List => {
                 let passwords = self.client.passwords().await?;

@@ -14,7 +14,7 @@ use weft_policy::PolicyId;
 
 use crate::args::policy::{ApplyPolicyArgs, PolicyCommand, TestPolicyArgs};
 use crate::caller::{Caller, Done};
-use crate::output::table;
+use crate::output::{joined, table};
 use crate::ping::addresses;
 
 impl Caller {
@@ -54,25 +54,22 @@ impl Caller {
     }
 
     async fn apply_policies(&mut self, args: ApplyPolicyArgs) -> Done {
-        let manifests = args.files.iter().chain(&args.filename);
-        let manifests = manifests.map(|file| manifests::read(file));
-        let manifests = manifests.collect::<anyhow::Result<Vec<_>>>()?;
-        let (policies, others): (Vec<_>, Vec<_>) =
-            { manifests.concat().into_iter() }.partition(|object| object["kind"] == KIND);
+        let mut objects = Vec::new();
+        for file in args.files.iter().chain(&args.filename) {
+            objects.extend(manifests::read(file)?);
+        }
         // One file may describe a whole application. Without any policy the router says what is wrong.
-        let manifests = match policies.is_empty() {
-            true => others,
-            false => {
-                let skipped = others.iter().filter_map(|object| object["kind"].as_str());
-                let note = |kind| {
-                    format!("an object of kind {kind} was skipped: weft applies {KIND} only")
-                };
-                skipped.map(note).for_each(|note| self.output.note(&note));
-                policies
+        if objects.iter().any(|object| object["kind"] == KIND) {
+            let kinds = objects.iter().filter_map(|object| object["kind"].as_str());
+            for kind in kinds.filter(|kind| *kind != KIND) {
+                let note =
+                    format!("an object of kind {kind} was skipped: weft applies {KIND} only");
+                self.output.note(&note);
             }
-        };
+            objects.retain(|object| object["kind"] == KIND);
+        }
         let request = ApplyPolicies {
-            manifests,
+            manifests: objects,
             dry_run: args.dry_run,
         };
         let applied = self.client.apply_policies(&request).await?;
@@ -96,11 +93,7 @@ impl Caller {
         let to = addresses(&report, &args.to.target)?;
         let mut tested = Vec::new();
         for from in from {
-            for to in to
-                .iter()
-                .copied()
-                .filter(|to| to.is_ipv4() == from.is_ipv4())
-            {
+            for &to in to.iter().filter(|to| to.is_ipv4() == from.is_ipv4()) {
                 let port = args.to.port.clone();
                 let request = TestPolicies { from, to, port };
                 let TestedPolicies { denied } = self.client.test_policies(&request).await?;
@@ -133,10 +126,9 @@ fn list(policies: &[PolicyInfo]) -> String {
         } else {
             "addresses"
         };
-        let shown = policy.containers.iter().take(SHOWN);
-        let shown: Vec<_> = shown.map(IpAddr::to_string).collect();
+        let shown = joined(policy.containers.iter().take(SHOWN), ", ");
         let more = if containers > SHOWN { ", …" } else { "" };
-        let shown = format!("selects {containers} {noun}: {}{more}", shown.join(", "));
+        let shown = format!("selects {containers} {noun}: {shown}{more}");
         let source = match policy.source {
             Source::Weft => "",
             Source::Kubernetes => "of Kubernetes",
@@ -175,5 +167,5 @@ pub(crate) fn verdict(denied: &[DeniedBy]) -> String {
         true => format!("{}: the container's labels are not known yet", by.direction),
         false => format!("{} of {}", by.direction, by.policies.join(", ")),
     });
-    format!("denied by {}", by.collect::<Vec<_>>().join(" and by "))
+    format!("denied by {}", joined(by, " and by "))
 }

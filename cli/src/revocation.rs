@@ -9,6 +9,7 @@ use weft_api::{CallError, Client};
 
 use crate::args::peers::RevokeArgs;
 use crate::caller::{Caller, Done};
+use crate::output::lines;
 use crate::passwords::given_or_fresh;
 
 /// How long the hosts that stay may take to follow, and the one that goes to be out of reach.
@@ -40,15 +41,11 @@ impl Caller {
         // The new password has to be shown, whatever becomes of the router from here on.
         let followed = until_followed(&self.client, &revoked, deadline).await;
         let hosts = followed.unwrap_or_default();
-        let all = revoked.hosts;
+        let (all, id) = (revoked.hosts, revoked.id);
         let mut notes = vec![match hosts >= all {
-            true => format!(
-                "the {all} hosts that stay have the new password, {}",
-                revoked.id
-            ),
+            true => format!("the {all} hosts that stay have the new password, {id}"),
             false => format!(
-                "{hosts} of {all} hosts have the new password, {}; launch the others with it: `weft status peers` shows who is missing",
-                revoked.id
+                "{hosts} of {all} hosts have the new password, {id}; launch the others with it: `weft status peers` shows who is missing"
             ),
         }];
         let mut addresses = 0;
@@ -66,15 +63,12 @@ impl Caller {
         );
         self.explain(&notes);
         let outcome = Outcome {
-            id: revoked.id,
+            id,
             password: made,
             hosts,
             addresses,
         };
-        self.show(&outcome, |outcome| {
-            let password = outcome.password.as_ref();
-            password.map_or_else(String::new, |password| format!("{password}\n"))
-        })
+        self.show(&outcome, |outcome| lines(&outcome.password))
     }
 }
 

@@ -1,10 +1,10 @@
 //! Doing what a command says: calls to the router, and what is printed of their answers.
 
-use std::net::IpAddr;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use serde::Serialize;
+use serde_json::json;
 use weft_api::types::Connect;
 use weft_api::{CallError, Cidr, Client};
 use weft_net::attach::inspect;
@@ -21,6 +21,7 @@ use crate::dns_options::DnsOptions;
 use crate::docker;
 use crate::greeting::{is_named, outcomes};
 use crate::operands::name_args;
+use crate::output::{joined, lines};
 use crate::reset::reset;
 use crate::stopping::wait_until_stopped;
 use crate::template::fill;
@@ -63,7 +64,7 @@ impl Caller {
             ClientCommand::Stop => self.stop().await,
             ClientCommand::Reset(args) => {
                 let notes = reset(client, &args).await?;
-                notes.iter().for_each(|note| self.output.note(note));
+                self.explain(&notes);
                 Ok(())
             }
             ClientCommand::Version => self.version().await,
@@ -76,12 +77,10 @@ impl Caller {
             }
             ClientCommand::Capture(args) => {
                 let (frames, lost) = capture(client, &args).await?;
-                let note = match lost {
-                    0 => format!("{frames} frames"),
-                    lost => {
-                        format!("{frames} frames; {lost} came faster than they could be written")
-                    }
-                };
+                let mut note = format!("{frames} frames");
+                if lost > 0 {
+                    note += &format!("; {lost} came faster than they could be written");
+                }
                 self.output.note(&note);
                 Ok(())
             }
@@ -89,14 +88,16 @@ impl Caller {
                 let found = client.settings().await?;
                 self.show(&found, |found| settings::text(&found.settings))
             }
-            ClientCommand::Set { name, values } => { let (name, value) = (name.replace('_', "-"), values.join(","));
+            ClientCommand::Set { name, values } => {
+                let (name, value) = (name.replace('_', "-"), values.join(","));
                 let request = weft_api::types::ChangeSetting { value };
                 Ok(client.change_setting(&name, &request).await?)
             }
             ClientCommand::LogLevel { level } => Ok(client.set_log_level(level.into()).await?),
             ClientCommand::Rmpeer { peers } => self.rmpeer(&peers).await,
             ClientCommand::Revoke(args) => self.revoke(args).await,
-            ClientCommand::Rmrange { ranges } => { for range in ranges {
+            ClientCommand::Rmrange { ranges } => {
+                for range in ranges {
                     client.remove_pool(range).await?;
                 }
                 Ok(())
@@ -104,7 +105,8 @@ impl Caller {
             ClientCommand::Attach(args) => self.attach(args).await,
             ClientCommand::Detach { operands } => self.detach(operands).await,
             ClientCommand::Expose(args) => self.expose(args).await,
-            ClientCommand::Hide { addresses } => { let taken = hide(client, &addresses).await?;
+            ClientCommand::Hide { addresses } => {
+                let taken = hide(client, &addresses).await?;
                 if taken.is_empty() {
                     self.output.note(NOTHING_HIDDEN);
                 }
@@ -123,7 +125,9 @@ impl Caller {
                 Ok(())
             }
             ClientCommand::DnsLookup { name } => self.dns_lookup(&name).await,
-            ClientCommand::DnsArgs(_) => self.dns_args().await,
+            ClientCommand::DnsArgs(_) => {
+                self.show(&DnsOptions::of(client.network().await?), DnsOptions::flags)
+            }
             ClientCommand::Config => self.config().await,
             ClientCommand::DockerBridgeIp => self.docker_bridge_ip().await,
             ClientCommand::Env { restore } => self.env(restore).await,
@@ -154,9 +158,7 @@ impl Caller {
             ClientCommand::Gateway(what) => self.gateway(what).await,
             ClientCommand::Service(what) => self.service(what).await,
             ClientCommand::Password { what: None } => self.password(),
-            ClientCommand::Password { what: Some(what) } => {
-                self.passwords(what).await
-            }
+            ClientCommand::Password { what: Some(what) } => self.passwords(what).await,
         }
     }
 
@@ -203,23 +205,15 @@ impl Caller {
             router: Option<String>,
         }
         let router = self.client.status().await.ok().map(|report| report.version);
-        let version = Version {
-            weft: env!("CARGO_PKG_VERSION"),
-            router,
-        };
-        let weft = version.weft;
-        self.show(&version, |version| match &version.router {
+        let (weft, weave) = (env!("CARGO_PKG_VERSION"), weave_name::VERSION);
+        let text = match &router {
             _ if weave_name::is_called() => {
-                format!(
-                    "weave script {0}\nweave {0} (weft {weft})\n",
-                    weave_name::VERSION
-                )
+                format!("weave script {weave}\nweave {weave} (weft {weft})\n")
             }
-            Some(router) if router != version.weft => {
-                format!("weft {}\nrouter {router}\n", version.weft)
-            }
-            Some(_) | None => format!("weft {}\n", version.weft),
-        })
+            Some(router) if router != weft => format!("weft {weft}\nrouter {router}\n"),
+            Some(_) | None => format!("weft {weft}\n"),
+        };
+        self.show(&Version { weft, router }, |_| text)
     }
 
     /// Every peer is tried, whatever came of those before it.
@@ -243,16 +237,11 @@ impl Caller {
                 Err(error) => self.output.error(&error.to_string(), error.hint()),
             }
         }
-        self.show(&taken, |taken| {
-            let line = |t: &TakenOver<'_>| {
-                format!(
-                    "{} IPs taken over from {}\n",
-                    status::count(t.addresses),
-                    t.peer
-                )
-            };
-            taken.iter().map(line).collect()
-        })?;
+        let line = |taken: &TakenOver<'_>| {
+            let count = status::count(taken.addresses);
+            format!("{count} IPs taken over from {}", taken.peer)
+        };
+        self.show(&taken, |taken| lines(taken.iter().map(line)))?;
         let (failed, asked) = (peers.len() - taken.len(), peers.len());
         if failed > 0 {
             bail!("{failed} of {asked} peers could not be taken over");
@@ -271,25 +260,15 @@ impl Caller {
                 return Err(error);
             }
         };
-        env.notes.iter().for_each(|note| self.output.note(note));
+        self.explain(&env.notes);
         self.show(&env.variables, |_| env.shell.clone())
     }
 
     /// Addresses on one line, without their prefix lengths, as scripts expect them.
     pub(crate) fn addresses(&mut self, addresses: Vec<Cidr>) -> Done {
-        #[derive(Serialize)]
-        struct Addresses {
-            addresses: Vec<Cidr>,
-        }
-        self.show(&Addresses { addresses }, |shown| {
-            let bare = shown.addresses.iter().map(|cidr| cidr.addr().to_string());
-            let bare: Vec<String> = bare.collect();
-            if bare.is_empty() {
-                String::new()
-            } else {
-                bare.join(" ") + "\n"
-            }
-        })
+        let line = joined(addresses.iter().map(|cidr| cidr.addr()), " ");
+        let line = (!line.is_empty()).then_some(line);
+        self.show(&json!({ "addresses": addresses }), |_| lines(line))
     }
 
     fn ps(&mut self, listed: Vec<Listed>) -> Done {
@@ -305,38 +284,20 @@ impl Caller {
             addresses: listed.addresses,
         };
         let shown: Vec<Shown> = listed.into_iter().map(shown).collect();
-        self.show(&shown, |shown| {
-            let mut text = String::new();
-            for one in shown {
-                text.push_str(&format!("{} {}", one.container, one.mac));
-                for cidr in &one.addresses {
-                    text.push_str(&format!(" {cidr}"));
-                }
-                text.push('\n');
-            }
-            text
-        })
+        let line = |one: &Shown| {
+            let addresses = one.addresses.iter().map(|cidr| format!(" {cidr}"));
+            format!("{} {}{}", one.container, one.mac, joined(addresses, ""))
+        };
+        self.show(&shown, |shown| lines(shown.iter().map(line)))
     }
 
     async fn dns_lookup(&mut self, name: &str) -> Done {
-        #[derive(Serialize)]
-        struct Found {
-            addresses: Vec<IpAddr>,
-        }
         let addresses = match self.client.lookup(name).await {
             // There it is no error that nobody is called so.
             Err(CallError::Refused { .. }) if weave_name::is_called() => Vec::new(),
             found => found?,
         };
-        self.show(&Found { addresses }, |found| {
-            let lines = found.addresses.iter().map(|addr| format!("{addr}\n"));
-            lines.collect()
-        })
-    }
-
-    async fn dns_args(&mut self) -> Done {
-        let options = DnsOptions::of(self.client.network().await?);
-        self.show(&options, DnsOptions::flags)
+        self.show(&json!({ "addresses": addresses }), |_| lines(&addresses))
     }
 
     /// As Weave Net's: what a `docker` command needs, without a line break.
@@ -368,13 +329,8 @@ impl Caller {
             }
             None => output.show(&report, status::overview),
             Some(StatusPart::Targets) => output.show(&router.targets, |t, _| status::targets(t)),
-            Some(StatusPart::Connections) => output
-                .show(&router.connections, |connections, paint| {
-                    status::connections(connections, paint)
-                }),
-            Some(StatusPart::Peers) => {
-                output.show(&router.peers, |peers, paint| status::peers(peers, paint))
-            }
+            Some(StatusPart::Connections) => output.show(&*router.connections, status::connections),
+            Some(StatusPart::Peers) => output.show(&*router.peers, status::peers),
             Some(StatusPart::Macs) => output.show(&router.macs, |macs, _| status::macs(macs)),
             Some(StatusPart::Dns) => {
                 let dns = report.dns.as_ref().ok_or_else(|| off("DNS", "--no-dns"))?;

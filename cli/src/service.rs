@@ -1,10 +1,10 @@
 //! `weft service`: names and addresses that stand for several containers.
 
-use weft_api::service::{Port, Service, ServiceInfo};
+use weft_api::service::{Service, ServiceInfo};
 
 use crate::args::service::{AddServiceArgs, ServiceCommand};
 use crate::caller::{Caller, Done};
-use crate::output::{count, table_with_trouble};
+use crate::output::{count, joined, table_with_trouble};
 
 impl Caller {
     pub(crate) async fn service(&mut self, what: ServiceCommand) -> Done {
@@ -42,7 +42,7 @@ fn list(services: &[ServiceInfo]) -> String {
 
 fn row(info: &ServiceInfo) -> Vec<String> {
     let service = &info.service;
-    let addresses = service.addresses.iter().map(|cidr| cidr.addr().to_string());
+    let addresses = service.addresses.iter().map(|cidr| cidr.addr());
     let labels = service.labels.iter().map(|(k, v)| format!("{k}={v}"));
     // A container has one address of each family.
     let of_family = |is_ipv4| {
@@ -50,12 +50,11 @@ fn row(info: &ServiceInfo) -> Vec<String> {
         backends.filter(|addr| addr.is_ipv4() == is_ipv4).count()
     };
     let containers = count(of_family(true).max(of_family(false)), "container");
-    let join = |words: Vec<String>| words.join(" ");
     vec![
         service.name.clone(),
-        join(addresses.collect()),
-        join(service.ports.iter().map(Port::to_string).collect()),
-        join(labels.collect()),
+        joined(addresses, " "),
+        joined(&service.ports, " "),
+        joined(labels, " "),
         containers,
     ]
 }

@@ -18,7 +18,7 @@ use weft_plugin::network::HOLDER_PREFIX;
 use weft_wire::NetworkKey;
 
 pub(crate) use self::lines::Lines;
-use crate::output::{self, Paint};
+use crate::output::{self, Paint, joined, lines};
 use crate::weave_name;
 
 /// The overview: how things stand in one line, then each part.
@@ -58,14 +58,10 @@ pub fn overview(report: &Report, paint: Paint) -> String {
 
 /// How many peers are connected, and how many containers there are.
 fn headline(report: &Report, paint: Paint) -> String {
-    let others = report
-        .router
-        .peers
-        .iter()
-        .filter(|peer| peer.reachable != Reach::Us);
-    let (reached, lost): (Vec<&Peer>, Vec<&Peer>) =
-        others.partition(|peer| peer.reachable != Reach::Unreachable);
-    let known = reached.len() + lost.len();
+    let reach = report.router.peers.iter().map(|peer| peer.reachable);
+    let others = reach.filter(|reach| *reach != Reach::Us);
+    let known = others.clone().count();
+    let reached = others.filter(|reach| *reach != Reach::Unreachable).count();
     let containers = report.holders().map(|holder| &holder.container);
     let containers: BTreeSet<&ContainerId> = containers
         // The host itself and gateways hold addresses, too.
@@ -73,11 +69,11 @@ fn headline(report: &Report, paint: Paint) -> String {
         .collect();
     let peers = match known {
         0 => "no other peers".to_owned(),
-        known => format!("{} of {known} peers connected", reached.len()),
+        known => format!("{reached} of {known} peers connected"),
     };
     let containers = output::count(containers.len(), "container");
     let line = format!("weft is up: {peers}, {containers}");
-    let line = match lost.is_empty() {
+    let line = match reached == known {
         true => paint.good(&line),
         false => paint.fair(&line),
     };
@@ -86,7 +82,7 @@ fn headline(report: &Report, paint: Paint) -> String {
 
 /// One target a line, as it was given.
 pub fn targets(targets: &[String]) -> String {
-    lines(targets.iter().cloned())
+    lines(targets)
 }
 
 /// One connection a line.
@@ -98,13 +94,8 @@ pub fn connections(connections: &[Connection], paint: Paint) -> String {
 pub fn peers(peers: &[Peer], paint: Paint) -> String {
     let mut text = String::new();
     for peer in peers {
-        let links = peer
-            .links
-            .iter()
-            .map(|link| format!("   {}", self::link(link)));
-        text.push_str(&head(peer, peers, paint));
-        text.push('\n');
-        text.push_str(&lines(links));
+        text += &lines([head(peer, peers, paint)]);
+        text += &lines(peer.links.iter().map(|one| format!("   {}", link(one))));
     }
     text
 }
@@ -114,8 +105,7 @@ pub fn macs(macs: &[Mac]) -> String {
     lines(macs.iter().map(|entry| {
         let who = named(&entry.peer, &entry.nickname);
         let age = format!("{}s", entry.age_s);
-        let addresses = entry.addresses.iter().map(ToString::to_string);
-        let addresses = addresses.collect::<Vec<_>>().join(" ");
+        let addresses = joined(&entry.addresses, " ");
         let line = format!(
             "{} {who:<37} {:<10} {age:>5} {addresses}",
             entry.mac, entry.known
@@ -218,8 +208,7 @@ fn electors(ipam: &Ipam, paint: Paint) -> Vec<String> {
             (true, false, None) => who,
         }
     });
-    let electors: Vec<String> = electors.collect();
-    let mut text = vec![format!("electors: {}", electors.join(", "))];
+    let mut text = vec![format!("electors: {}", joined(electors, ", "))];
     if ipam.fenced {
         let lack = "no lease: too few electors acknowledged what this peer owns, so it gives out no new \
                      address (`weft rmpeer` for electors that are gone for good)";
@@ -254,11 +243,6 @@ pub(crate) fn span(seconds: u64) -> String {
 }
 
 fn router(text: &mut Lines, router: &Router, paint: Paint) {
-    let discovery = if router.discovery {
-        "enabled"
-    } else {
-        "disabled"
-    };
     let encryption = match router.encryption {
         Encryption::Enabled => router.encryption.to_string(),
         Encryption::Open => paint.bad(&router.encryption.to_string()),
@@ -268,18 +252,32 @@ fn router(text: &mut Lines, router: &Router, paint: Paint) {
     text.line("Name", named(&router.name, &router.nickname));
     text.line("Encryption", encryption);
     text.line("Cluster", &router.cluster);
-    text.line("PeerDiscovery", discovery);
+    mesh_lines(text, router);
+}
+
+/// The end of the router's section, which `weave status` has too.
+pub(crate) fn mesh_lines(text: &mut Lines, router: &Router) {
+    text.line("PeerDiscovery", enabled(router.discovery));
     text.line("Targets", router.targets.len());
     text.line("Connections", counted_connections(&router.connections));
     text.line("Peers", counted_peers(&router.peers));
     text.line("TrustedSubnets", or_none(&router.trusted_subnets));
 }
 
-fn ipam_section(text: &mut Lines, ipam: &Ipam, paint: Paint) {
+pub(crate) const fn enabled(is_on: bool) -> &'static str {
+    if is_on { "enabled" } else { "disabled" }
+}
+
+/// The beginning of a pool's section, which `weave status` has too.
+pub(crate) fn pool_lines(text: &mut Lines, ipam: &Ipam) {
     text.service("ipam");
     text.line("Status", &ipam.status);
     text.line("Range", ipam.range);
     text.line("DefaultSubnet", ipam.default_subnet);
+}
+
+fn ipam_section(text: &mut Lines, ipam: &Ipam, paint: Paint) {
+    pool_lines(text, ipam);
     if !ipam.pending.is_empty() {
         let pending = format!("{} (see `weft status ipam`)", ipam.pending.len());
         text.line("Pending", paint.fair(&pending));
@@ -291,17 +289,22 @@ fn ipam_section(text: &mut Lines, ipam: &Ipam, paint: Paint) {
 }
 
 fn dns_section(text: &mut Lines, dns: &Dns) {
-    let upstream: Vec<String> = dns.upstream.iter().map(server).collect();
     text.service("dns");
     text.line("Domain", &dns.domain);
     text.line("Address", or_none(&dns.addresses));
+    resolver_lines(text, dns);
+}
+
+/// The end of the DNS section, which `weave status` has too.
+pub(crate) fn resolver_lines(text: &mut Lines, dns: &Dns) {
+    let upstream: Vec<String> = dns.upstream.iter().map(server).collect();
     text.line("Upstream", or_none(&upstream));
     text.line("TTL", dns.ttl);
     text.line("Entries", dns.entries.len());
 }
 
 /// A server of the usual port is its address alone.
-pub(crate) fn server(addr: &std::net::SocketAddr) -> String {
+fn server(addr: &std::net::SocketAddr) -> String {
     if addr.port() == 53 {
         addr.ip().to_string()
     } else {
@@ -310,7 +313,7 @@ pub(crate) fn server(addr: &std::net::SocketAddr) -> String {
 }
 
 /// `3 (2 established, 1 failed)`; what there is none of is left out.
-pub(crate) fn counted_connections(connections: &[Connection]) -> String {
+fn counted_connections(connections: &[Connection]) -> String {
     let count = |state| connections.iter().filter(|c| c.state == state).count();
     let counts = ConnectionState::ALL.map(|state| (count(state), state));
     let counts = counts.iter().filter(|(n, _)| *n > 0);
@@ -322,7 +325,7 @@ pub(crate) fn counted_connections(connections: &[Connection]) -> String {
 }
 
 /// `3 (with 6 established, 1 pending connections)`, counted over all peers' own words.
-pub(crate) fn counted_peers(peers: &[Peer]) -> String {
+fn counted_peers(peers: &[Peer]) -> String {
     let links = || peers.iter().flat_map(|peer| &peer.links);
     let established = links().filter(|link| link.established).count();
     let pending = links().count() - established;
@@ -367,23 +370,14 @@ fn live(connection: &Connection) -> String {
     let carries =
         connection.state == ConnectionState::Established || connection.encrypted.is_some();
     if let Some(overlay) = connection.overlay.filter(|_| carries) {
-        let sealed = if connection.encrypted.is_some() {
-            "encrypted"
-        } else {
-            "unencrypted"
-        };
+        let sealed = connection.encrypted.map_or("unencrypted", |_| "encrypted");
         let overlay = match overlay {
             Overlay::Udp if weave_name::is_called() => "sleeve".to_owned(),
             Overlay::Udp | Overlay::Fastdp => overlay.to_string(),
         };
         text.push_str(&format!("{sealed:<11} {overlay:<6} "));
     }
-    if let Some(peer) = &connection.peer {
-        text.push_str(&named(
-            peer,
-            connection.nickname.as_deref().unwrap_or_default(),
-        ));
-    }
+    text.extend(other_end(connection));
     if let Some(mtu) = connection.mtu {
         text.push_str(&format!(" mtu={mtu}"));
     }
@@ -410,10 +404,15 @@ fn ended(connection: &Connection) -> String {
         // Whoever dialled us may come back; we do not know where it is.
         (None, false, _) => String::new(),
     };
-    let peer = connection.peer.as_ref();
-    let peer = peer.map(|peer| named(peer, connection.nickname.as_deref().unwrap_or_default()));
-    let peer = peer.map(|peer| format!("{peer} ")).unwrap_or_default();
+    let peer = other_end(connection)
+        .map(|peer| peer + " ")
+        .unwrap_or_default();
     format!("{peer}{}{retry}", connection.info)
+}
+
+fn other_end(connection: &Connection) -> Option<String> {
+    let nickname = connection.nickname.as_deref().unwrap_or_default();
+    connection.peer.map(|peer| named(&peer, nickname))
 }
 
 fn head(peer: &Peer, peers: &[Peer], paint: Paint) -> String {
@@ -477,21 +476,11 @@ pub(crate) fn count(addresses: u64) -> String {
     }
 }
 
-pub(crate) fn or_none<T: Display>(items: &[T]) -> String {
+fn or_none<T: Display>(items: &[T]) -> String {
     if items.is_empty() {
         return "none".to_owned();
     }
-    let items: Vec<String> = items.iter().map(T::to_string).collect();
-    items.join(", ")
-}
-
-fn lines(lines: impl Iterator<Item = String>) -> String {
-    let mut text = String::new();
-    for line in lines {
-        text.push_str(&line);
-        text.push('\n');
-    }
-    text
+    joined(items, ", ")
 }
 
 #[cfg(test)]

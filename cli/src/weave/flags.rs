@@ -217,7 +217,8 @@ impl LaunchFlags {
                 "--plugin-v2 is not used: `weft setup docker-plugin` makes the plugin that a swarm takes",
             ),
         ];
-        said(&notes)
+        let asked = notes.into_iter().filter(|(asked, _)| *asked);
+        asked.map(|(_, note)| note.to_owned()).collect()
     }
 }
 
@@ -236,11 +237,6 @@ fn host(text: &str) -> Result<(String, IpAddr), String> {
     let parts = text.split_once(':');
     let found = parts.and_then(|(name, addr)| Some((name.to_owned(), addr.parse().ok()?)));
     found.ok_or_else(|| format!("{text} is not NAME:IP"))
-}
-
-fn said(notes: &[(bool, &str)]) -> Vec<String> {
-    let asked = notes.iter().filter(|(asked, _)| *asked);
-    asked.map(|(_, note)| (*note).to_owned()).collect()
 }
 
 /// Whether a switch was turned off, as in `--proxy=false`.

@@ -22,45 +22,38 @@ pub fn report(report: &Report) -> Value {
         "Proxy": { "Addresses": [PROXY] },
         "Plugin": { "DriverName": NAME },
     });
-    if let Some(fields) = whole.as_object_mut() {
-        let nicknames = &report.router.peers;
-        let ipam = report.ipam.as_ref().map(|found| ipam(found, nicknames));
-        let dns = report.dns.as_ref().map(dns);
-        // A part that is switched off is left out there.
-        fields.extend(ipam.map(|ipam| ("IPAM".to_owned(), ipam)));
-        fields.extend(dns.map(|dns| ("DNS".to_owned(), dns)));
+    // A part that is switched off is left out there.
+    if let Some(found) = &report.ipam {
+        whole["IPAM"] = ipam(found, &report.router.peers);
+    }
+    if let Some(found) = &report.dns {
+        whole["DNS"] = dns(found);
     }
     whole
 }
 
 fn router(router: &Router, bridge: &str) -> Value {
     let unicast = router.unicast_routes.iter();
+    let unicast = unicast.map(|route| json!({ "Dest": route.destination, "Via": route.via }));
     let broadcast = router.flood_routes.iter();
-    let macs = router.macs.iter().map(|entry| {
-        json!({ "Mac": entry.mac.to_string(), "Name": entry.peer.to_string(), "NickName": entry.nickname })
-    });
+    let broadcast = broadcast.map(|route| json!({ "Source": route.origin, "Via": route.via }));
+    let macs = router.macs.iter();
+    let macs = macs.map(|at| json!({ "Mac": at.mac, "Name": at.peer, "NickName": at.nickname }));
     json!({
         "Protocol": "weave",
         "ProtocolMinVersion": 1,
         "ProtocolMaxVersion": 2,
         "Encryption": router.encryption == Encryption::Enabled,
         "PeerDiscovery": router.discovery,
-        "Name": router.name.to_string(),
+        "Name": router.name,
         "NickName": router.nickname,
         "Port": router.port,
         "Peers": router.peers.iter().map(peer).collect::<Vec<_>>(),
-        "UnicastRoutes": unicast
-            .map(|route| json!({ "Dest": route.destination.to_string(), "Via": route.via.to_string() }))
-            .collect::<Vec<_>>(),
-        "BroadcastRoutes": broadcast
-            .map(|route| {
-                let via: Vec<String> = route.via.iter().map(ToString::to_string).collect();
-                json!({ "Source": route.origin.to_string(), "Via": via })
-            })
-            .collect::<Vec<_>>(),
+        "UnicastRoutes": unicast.collect::<Vec<_>>(),
+        "BroadcastRoutes": broadcast.collect::<Vec<_>>(),
         "Connections": router.connections.iter().map(connection).collect::<Vec<_>>(),
         "Targets": router.targets,
-        "TrustedSubnets": router.trusted_subnets.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "TrustedSubnets": router.trusted_subnets,
         "Interface": bridge,
         "MACs": macs.collect::<Vec<_>>(),
     })
@@ -69,7 +62,7 @@ fn router(router: &Router, bridge: &str) -> Value {
 fn peer(peer: &Peer) -> Value {
     let connections = peer.links.iter().map(|link| {
         json!({
-            "Name": link.peer.to_string(),
+            "Name": link.peer,
             "NickName": link.nickname,
             "Address": link.address,
             "Outbound": link.outbound,
@@ -77,7 +70,7 @@ fn peer(peer: &Peer) -> Value {
         })
     });
     json!({
-        "Name": peer.name.to_string(),
+        "Name": peer.name,
         "NickName": peer.nickname,
         "UID": peer.uid,
         "Version": peer.version,
@@ -103,21 +96,18 @@ fn ipam(ipam: &Ipam, peers: &[Peer]) -> Value {
     let entries = ipam.owners.iter().map(|owner| {
         json!({
             "Size": owner.addresses,
-            "Peer": owner.peer.to_string(),
+            "Peer": owner.peer,
             "Nickname": owner.nickname,
             "IsKnownPeer": peers.iter().any(|peer| peer.name == owner.peer),
         })
     });
-    let pending = ipam
-        .pending
-        .iter()
-        .map(|pending| pending.container.to_string());
+    let pending = ipam.pending.iter().map(|pending| &pending.container);
     json!({
         "Paxos": null,
-        "Range": ipam.range.to_string(),
+        "Range": ipam.range,
         "RangeNumIPs": u64::try_from(ipam.range.size()).unwrap_or(u64::MAX),
         "ActiveIPs": ipam.active,
-        "DefaultSubnet": ipam.default_subnet.to_string(),
+        "DefaultSubnet": ipam.default_subnet,
         "Entries": entries.collect::<Vec<_>>(),
         "PendingClaims": [],
         "PendingAllocates": pending.collect::<Vec<_>>(),
@@ -128,9 +118,9 @@ fn dns(dns: &Dns) -> Value {
     let entries = dns.entries.iter().map(|entry| {
         json!({
             "Hostname": entry.name,
-            "Origin": entry.origin.to_string(),
-            "ContainerID": entry.container.to_string(),
-            "Address": entry.address.to_string(),
+            "Origin": entry.origin,
+            "ContainerID": entry.container,
+            "Address": entry.address,
             "Tombstone": 0,
         })
     });
