@@ -16,6 +16,7 @@ use weft_plugin::{AddressSpec, Container, Target};
 use crate::args::{AddressOrTarget, AttachArgs, ExposeArgs};
 use crate::caller::{Caller, Done, call};
 use crate::operands::operands;
+use crate::ping::nickname;
 use crate::typed::Ifname;
 
 impl Caller {
@@ -61,7 +62,8 @@ impl Caller {
         self.addresses(attached.addresses)
     }
 
-    pub(crate) async fn detach(&mut self, given: Vec<AddressOrTarget>) -> Done { let (addresses, target) = operands(given)?;
+    pub(crate) async fn detach(&mut self, given: Vec<AddressOrTarget>) -> Done {
+        let (addresses, target) = operands(given)?;
         let taken = detach(&self.client, &target, &addresses).await?;
         for spec in &addresses {
             let is_it =
@@ -147,7 +149,7 @@ impl Caller {
 
     /// The error, with who has the address where somebody has it.
     async fn with_holder(&self, error: anyhow::Error, asked: &[AddressSpec]) -> anyhow::Error {
-        if !matches!(call(&error), Some(CallError::Refused { status: 409, .. })) {
+        if !call(&error).is_some_and(CallError::is_conflict) {
             return error;
         }
         for spec in asked {
@@ -195,10 +197,7 @@ fn elsewhere(report: &Report, cidr: Cidr) -> Option<String> {
         (None, Some(mac)) => (format!("the container with MAC {}", mac.mac), mac.peer),
         (None, None) => return None,
     };
-    let mut peers = report.router.peers.iter();
-    let host = peers.find(|known| known.name == peer);
-    let host = host.map_or_else(|| peer.to_string(), |host| host.nickname.clone());
-    Some(format!("{who} on {host} has it"))
+    Some(format!("{who} on {} has it", nickname(report, peer)))
 }
 
 /// How long somebody looks at a command that says nothing.

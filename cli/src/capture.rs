@@ -12,7 +12,6 @@ use anyhow::{Context, bail};
 use clap::Args;
 use tokio::time::{MissedTickBehavior, interval};
 use weft_api::{Client, Report};
-use weft_net::Netlink;
 use weft_wire::MacAddr;
 
 use crate::frames::{Detail, Frames};
@@ -47,9 +46,7 @@ pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Resu
     }
     let report = client.status().await?;
     let mut wanted = macs(&report, args.who.as_deref())?;
-    let links = Netlink::new().context("cannot look at this host's bridges")?;
-    let mut frames = Frames::new(Detail::Everything);
-    frames.follow(&links, &report).await?;
+    let mut frames = Frames::open(Detail::Everything, &report).await?;
     // The file may hold an earlier capture, which is lost only to a new one.
     let out: Box<dyn Write> = match &args.write {
         Some(path) => Box::new(File::create(path).context(NOT_WRITTEN)?),
@@ -72,7 +69,7 @@ pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Resu
                 // Containers come, and have other MACs when they come again.
                 if let Ok(report) = client.status().await {
                     wanted = macs(&report, args.who.as_deref()).unwrap_or(wanted);
-                    frames.follow(&links, &report).await?;
+                    frames.follow(&report).await?;
                 }
                 file.flush()
             }
@@ -117,16 +114,10 @@ fn is_of(frame: &[u8], wanted: Option<&BTreeSet<MacAddr>>) -> bool {
     let Some(wanted) = wanted else {
         return true;
     };
-    let at = |start: usize| {
-        let bytes: [u8; 6] = frame.get(start..start + 6)?.try_into().ok()?;
-        Some(MacAddr::from_bytes(bytes))
-    };
     let is_group = frame.first().is_some_and(|first| first & 1 == 1);
-    is_group
-        || [at(0), at(6)]
-            .into_iter()
-            .flatten()
-            .any(|mac| wanted.contains(&mac))
+    // A frame begins with its destination and its source.
+    let mut macs = frame.as_chunks().0.iter().take(2);
+    is_group || macs.any(|mac| wanted.contains(&MacAddr::from_bytes(*mac)))
 }
 
 const NOT_WRITTEN: &str = "cannot write the frames";

@@ -29,8 +29,8 @@ pub(crate) struct Frame {
 }
 
 /// The ports of weft's bridges on this host, each with a task that reads there.
-#[derive(Debug)]
 pub(crate) struct Frames {
+    links: Netlink,
     detail: Detail,
     known: BTreeSet<String>,
     readers: JoinSet<()>,
@@ -39,14 +39,18 @@ pub(crate) struct Frames {
 }
 
 impl Frames {
-    pub(crate) fn new(detail: Detail) -> Self {
-        Self {
+    /// Begins to read at all ports.
+    pub(crate) async fn open(detail: Detail, report: &Report) -> anyhow::Result<Self> {
+        let mut frames = Self {
+            links: Netlink::new().context(NO_BRIDGES)?,
             detail,
             known: BTreeSet::new(),
             readers: JoinSet::new(),
             frames: mpsc::channel(MOST_FRAMES),
             lost: Arc::default(),
-        }
+        };
+        frames.follow(report).await?;
+        Ok(frames)
     }
 
     /// The next one; frames go on as long as this value is there.
@@ -60,27 +64,23 @@ impl Frames {
     }
 
     /// Reads at ports that are new; those that are gone end by themselves.
-    pub(crate) async fn follow(&mut self, links: &Netlink, report: &Report) -> anyhow::Result<()> {
+    pub(crate) async fn follow(&mut self, report: &Report) -> anyhow::Result<()> {
         let mut there = BTreeSet::new();
         for bridge in bridges(report) {
-            let ports = links.list_ports(&bridge).await;
-            there.extend(ports.context("cannot look at this host's bridges")?);
+            let ports = self.links.list_ports(&bridge).await;
+            there.extend(ports.context(NO_BRIDGES)?);
         }
         for port in there.difference(&self.known) {
-            let Ok(index) = links.link_index(port).await else {
+            let Ok(index) = self.links.link_index(port).await else {
                 continue;
             };
-            let receiver = match self.detail {
-                Detail::WhoTalks => PacketReceiver::watch(index),
-                Detail::Everything => PacketReceiver::capture(index),
+            let (receiver, room) = match self.detail {
+                Detail::WhoTalks => (PacketReceiver::watch(index), 256),
+                Detail::Everything => (PacketReceiver::capture(index), LONGEST_FRAME),
             };
             let receiver = receiver.with_context(|| {
                 format!("cannot listen at {port}, which takes root, or CAP_NET_RAW")
             })?;
-            let room = match self.detail {
-                Detail::WhoTalks => 256,
-                Detail::Everything => LONGEST_FRAME,
-            };
             let (frames, lost) = (self.frames.0.clone(), Arc::clone(&self.lost));
             let port: Arc<str> = port.as_str().into();
             self.readers.spawn(async move {
@@ -105,6 +105,7 @@ fn bridges(report: &Report) -> BTreeSet<String> {
     others.chain([report.network.bridge.clone()]).collect()
 }
 
+const NO_BRIDGES: &str = "cannot look at this host's bridges";
 /// Frames that may wait to be looked at.
 const MOST_FRAMES: usize = 4096;
 /// With what the kernel puts together from several.

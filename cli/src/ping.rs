@@ -121,11 +121,8 @@ pub(crate) fn find<'a>(report: &'a Report, target: &str) -> Option<PingTarget<'a
         return Some(PingTarget::Addresses(vec![address]));
     }
     let wanted = target.trim_end_matches('.').to_lowercase();
-    let domain = report
-        .dns
-        .as_ref()
-        .map(|dns| dns.domain.trim_end_matches('.'));
-    let full = format!("{wanted}.{}", domain.unwrap_or_default());
+    let domain = report.dns.as_ref().map_or("", |dns| &dns.domain);
+    let full = format!("{wanted}.{}", domain.trim_end_matches('.'));
     let entries = report.dns.iter().flat_map(|dns| &dns.entries);
     let named = entries.filter(|entry| {
         let name = entry.name.trim_end_matches('.').to_lowercase();
@@ -201,49 +198,42 @@ pub(crate) async fn container(report: &Report, place: &Place) -> anyhow::Result<
 /// Which way frames take to a host.
 fn way(report: &Report, peer: PeerName, host: &str, reach: Reach) -> anyhow::Result<String> {
     let connections = &report.router.connections;
-    let link = |to: PeerName| {
-        let mut links = connections.iter().filter(move |c| c.peer == Some(to));
-        links.find(|c| c.state == ConnectionState::Established)
-    };
-    let via = match reach {
+    let links = |to: PeerName| connections.iter().filter(move |c| c.peer == Some(to));
+    let (route, next_hop) = match reach {
         Reach::Us => return Ok("on this host".to_owned()),
-        Reach::Direct => {
-            return Ok(format!(
-                "direct, {}",
-                link(peer).map(describe).unwrap_or_default()
-            ));
-        }
-        Reach::Via(via) => via,
+        Reach::Direct => ("direct".to_owned(), peer),
+        Reach::Via(via) => (format!("by way of {}", nickname(report, via)), via),
         Reach::Unreachable => {
-            let mut said = connections.iter().filter(|c| c.peer == Some(peer));
-            let why = said.find(|c| !c.info.is_empty()).map(|c| c.info.as_str());
+            let why = links(peer)
+                .map(|c| c.info.as_str())
+                .find(|info| !info.is_empty());
             let why = why.unwrap_or("no route leads there; is weft running on it?");
             bail!("{host} is not reached: {why}");
         }
     };
-    let mut peers = report.router.peers.iter();
-    let nickname = peers.find(|peer| peer.name == via);
-    let nickname = nickname.map_or_else(|| via.to_string(), |peer| peer.nickname.clone());
-    Ok(format!(
-        "by way of {nickname}, {}",
-        link(via).map(describe).unwrap_or_default()
-    ))
+    let link = links(next_hop).find(|c| c.state == ConnectionState::Established);
+    let link = link.map(describe).unwrap_or_default();
+    Ok(format!("{route}, {link}"))
+}
+
+/// A peer's nickname, or its name if it is not known.
+pub(crate) fn nickname(report: &Report, name: PeerName) -> String {
+    let peer = report.router.peers.iter().find(|peer| peer.name == name);
+    peer.map_or_else(|| name.to_string(), |peer| peer.nickname.clone())
 }
 
 fn describe(link: &Connection) -> String {
-    let datapath = match link.overlay {
-        Some(Overlay::Fastdp) => "by the kernel (fastdp)",
-        Some(Overlay::Udp) | None => "encrypted",
+    let mut text = match link.overlay {
+        Some(Overlay::Fastdp) => "by the kernel (fastdp)".to_owned(),
+        Some(Overlay::Udp) | None => "encrypted".to_owned(),
     };
-    let rtt = link.rtt_us.map(|rtt| format!(", {} away", ms(rtt)));
-    let mtu = link
-        .mtu
-        .map(|mtu| format!(", frames up to {mtu} bytes unsplit"));
-    format!(
-        "{datapath}{}{}",
-        rtt.unwrap_or_default(),
-        mtu.unwrap_or_default()
-    )
+    if let Some(rtt) = link.rtt_us {
+        text += &format!(", {} away", ms(rtt));
+    }
+    if let Some(mtu) = link.mtu {
+        text += &format!(", frames up to {mtu} bytes unsplit");
+    }
+    text
 }
 
 /// Asks one container from this host's bridge.

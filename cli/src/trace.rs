@@ -171,11 +171,8 @@ async fn follow(
         return;
     }
     let answer = ms(pong.answer_us.unwrap_or_default());
-    trace.add(
-        host,
-        true,
-        format!("{} has {other} and answers in {answer}", to.target),
-    );
+    let found = format!("{} has {other} and answers in {answer}", to.target);
+    trace.add(host, true, found);
     if let Some((protocol, port)) = &to.port
         && protocol == "tcp"
     {
@@ -195,19 +192,17 @@ fn policies(trace: &mut Trace, host: &str, denied: &[DeniedBy], direction: &str)
 /// Has the sender connect.
 fn connect(ns: &NetNs, to: SocketAddr) -> (bool, String) {
     let port = to.port();
-    match run_in(ns, || TcpStream::connect_timeout(&to, CONNECT_TIMEOUT)).flatten() {
-        Ok(_) => (true, format!("TCP port {port} accepts connections")),
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => (
-            false,
-            format!("nothing listens on TCP port {port} at this address"),
-        ),
-        Err(error) => (
-            false,
-            format!(
-                "TCP port {port} does not answer ({error}): check the container's own firewall"
-            ),
-        ),
-    }
+    let connected = run_in(ns, || TcpStream::connect_timeout(&to, CONNECT_TIMEOUT)).flatten();
+    let found = match &connected {
+        Ok(_) => format!("TCP port {port} accepts connections"),
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+            format!("nothing listens on TCP port {port} at this address")
+        }
+        Err(error) => {
+            format!("TCP port {port} does not answer ({error}): check the container's own firewall")
+        }
+    };
+    (connected.is_ok(), found)
 }
 
 /// The network namespace of a container of this host, by its name on the network or by what `weft attach` takes.

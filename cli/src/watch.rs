@@ -9,13 +9,11 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::Context;
 use clap::Args;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use weft_api::{Client, Report};
-use weft_net::Netlink;
 
 use crate::frames::{Detail, Frames};
 use crate::ping::{addresses, micros, ms, ping};
@@ -95,9 +93,7 @@ pub async fn watch(
     let report = client.status().await?;
     let mut names = Names::read(&report);
     let mut who = addresses_of(&report, &args.who)?;
-    let links = Netlink::new().context("cannot look at this host's bridges")?;
-    let mut frames = Frames::new(Detail::WhoTalks);
-    frames.follow(&links, &report).await?;
+    let mut frames = Frames::open(Detail::WhoTalks, &report).await?;
     let mut flows = Flows::default();
     let mut reasons = JoinSet::new();
     let mut looks = interval(LOOK_INTERVAL);
@@ -120,7 +116,7 @@ pub async fn watch(
                         names = Names::read(&report);
                         // Containers have other addresses when they come again.
                         who = addresses_of(&report, &args.who).unwrap_or(who);
-                        frames.follow(&links, &report).await?;
+                        frames.follow(&report).await?;
                     }
                 }
                 let silent = flows.handle_timeout(Instant::now());
@@ -158,10 +154,8 @@ fn addresses_of(report: &Report, who: &[String]) -> anyhow::Result<Vec<IpAddr>> 
         Some(resolver) if who == RESOLVER => Ok(vec![resolver.into()]),
         Some(_) | None => addresses(report, who),
     };
-    who.iter()
-        .map(of)
-        .collect::<anyhow::Result<Vec<_>>>()
-        .map(|all| all.concat())
+    let all: anyhow::Result<Vec<_>> = who.iter().map(of).collect();
+    Ok(all?.concat())
 }
 
 /// Whether one of these, or anybody where none is named, says or hears it at this port.
@@ -172,17 +166,14 @@ fn is_wanted(flow: &Flow, who: &[IpAddr], port: Option<u16>) -> bool {
 
 /// What addresses are called.
 #[derive(Debug, Default)]
-struct Names {
-    names: HashMap<IpAddr, String>,
-}
+struct Names(HashMap<IpAddr, String>);
 
 impl Names {
     fn read(report: &Report) -> Self {
-        let resolver = report.network.dns.map(IpAddr::V4);
-        let mut names: HashMap<IpAddr, String> = resolver
-            .map(|addr| (addr, RESOLVER.to_owned()))
-            .into_iter()
-            .collect();
+        let mut names = HashMap::new();
+        if let Some(resolver) = report.network.dns {
+            names.insert(resolver.into(), RESOLVER.to_owned());
+        }
         if let Some(dns) = &report.dns {
             let domain = format!(".{}", dns.domain);
             for entry in &dns.entries {
@@ -192,31 +183,29 @@ impl Names {
                     .or_insert_with(|| short.to_owned());
             }
         }
-        Self { names }
+        Self(names)
     }
 
     fn of(&self, addr: IpAddr) -> String {
-        let name = self.names.get(&addr).cloned();
+        let name = self.0.get(&addr).cloned();
         name.unwrap_or_else(|| addr.to_string())
     }
 
     fn seen(&self, flow: &Flow, verdict: Verdict) -> FlowRecord {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let (verdict, answer_us) = match verdict {
+            Verdict::Answered(after) => (ANSWERED, Some(micros(after))),
+            Verdict::Refused => ("refused", None),
+            Verdict::Unanswered => ("unanswered", None),
+        };
         FlowRecord {
             time_ms: micros(now.unwrap_or_default()) / 1000,
             from: self.of(flow.from.0),
             to: self.of(flow.to.0),
             port: matches!(flow.protocol, Protocol::Tcp | Protocol::Udp).then_some(flow.to.1),
             protocol: flow.protocol,
-            verdict: match verdict {
-                Verdict::Answered(_) => ANSWERED,
-                Verdict::Refused => "refused",
-                Verdict::Unanswered => "unanswered",
-            },
-            answer_us: match verdict {
-                Verdict::Answered(after) => Some(micros(after)),
-                Verdict::Refused | Verdict::Unanswered => None,
-            },
+            verdict,
+            answer_us,
             why: None,
         }
     }

@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::ping::micros;
+
 /// Writes frames as they come; interfaces are introduced when they are first met.
 #[derive(Debug)]
 pub(super) struct Writer<W> {
@@ -46,11 +48,7 @@ impl<W: Write> Writer<W> {
                 next
             }
         };
-        let micros = at
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_micros();
-        let micros = u64::try_from(micros).unwrap_or(u64::MAX);
+        let micros = micros(at.duration_since(UNIX_EPOCH).unwrap_or_default());
         let len = u32::try_from(frame.len()).unwrap_or(u32::MAX);
         let [high, low] = [micros >> 32, micros & u64::from(u32::MAX)];
         let mut body = interface.to_le_bytes().to_vec();
