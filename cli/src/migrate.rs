@@ -28,10 +28,9 @@ use crate::args::migrate::Step;
 use crate::caller::{Caller, Done};
 use crate::docker::DOCKER_SOCKET;
 use crate::with_causes;
-use host::{Launch, launch};
 use record::Record;
 use settings::Beyond;
-use weave_net::{Report, WeaveNet};
+use weave_net::{Report, WeaveNet, ips};
 
 /// Weave Net's bridge, and weft's where a host has moved.
 const BRIDGE: &str = "weave";
@@ -81,7 +80,11 @@ impl Found {
             peers,
         };
         settings::write(&self.report, &beyond)?;
-        let record = Record::of(&self.weave.container, &self.service.restart);
+        let record = Record {
+            container: self.weave.container.clone(),
+            restart: self.service.restart.clone(),
+            exposed: Vec::new(),
+        };
         record.write()?;
         Ok(record)
     }
@@ -108,12 +111,10 @@ impl Caller {
             // Again after a restart of the host, or of Weave Net.
             Ok(network) if network.bridge == SECOND_BRIDGE => {}
             Ok(_) => bail!(RUNNING),
-            Err(_) => launch(&self.client, &Launch::beside(&found, port)).await?,
+            Err(_) => host::launch_beside(&self.client, &found, port).await?,
         }
-        let (links, list) = (
-            Netlink::new()?,
-            bridge_link::list_beside(self.client.socket()),
-        );
+        let links = Netlink::new()?;
+        let list = bridge_link::list_beside(self.client.socket());
         bridge_link::join(&links, &list, (SECOND_BRIDGE, BRIDGE)).await?;
         host::keep_names(&self.client);
         let others = found.report.neighbours();
@@ -155,10 +156,7 @@ impl Caller {
             left.join(", ")
         );
         let connections = here.router.connections.iter();
-        let peers = connections.filter_map(|connection| connection.address.rsplit_once(':'));
-        let mut peers: Vec<String> = peers.map(|(ip, _port)| ip.to_owned()).collect();
-        peers.sort_unstable();
-        peers.dedup();
+        let peers = ips(connections.map(|connection| &connection.address));
         let record = found.prepare(&peers)?;
         let ended = host::leave_both(&self.client).await;
         ended.map_err(halfway)?;
@@ -193,21 +191,16 @@ impl Caller {
         Ok(())
     }
 
-    /// Whether weft runs beside Weave Net here.
-    async fn is_beside(&self) -> bool {
-        let network = self.client.network().await;
-        network.is_ok_and(|network| network.bridge == SECOND_BRIDGE)
-    }
-
     async fn move_back(&mut self) -> anyhow::Result<()> {
         let Some(record) = Record::read()? else {
+            let network = self.client.network().await;
             ensure!(
-                self.is_beside().await,
+                network.is_ok_and(|network| network.bridge == SECOND_BRIDGE),
                 "this host was not moved by `weft migrate`: there is no {}",
                 record::path().display()
             );
             // The first host, which has Weave Net still.
-            host::end_beside(&self.client).await?;
+            host::clear(&self.client, SECOND_BRIDGE).await?;
             self.explain(&["this host is in Weave Net's network alone again".to_owned()]);
             return Ok(());
         };

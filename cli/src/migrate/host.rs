@@ -31,6 +31,7 @@ use crate::greeting::until;
 use crate::reset::reset;
 use crate::stopping::wait_until_stopped;
 use crate::typed::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
+use crate::weave_name;
 
 /// What Weave Net's bridge is called while weft has its name.
 const OLD_BRIDGE: &str = "weave-old";
@@ -48,15 +49,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(20);
 const NOT_STARTED: &str = "weft did not start";
 
-/// How weft is started.
-#[derive(Debug, Default)]
-pub(super) struct Launch {
-    arguments: Vec<String>,
-    password: Option<String>,
-    /// Whether the configuration file, which is for the time after the move, does not count.
-    without_file: bool,
-}
-
 /// How it is started beside Weave Net, so that neither is in the other's way.
 const BESIDE: [&str; 7] = [
     "--bridge=weft",
@@ -68,42 +60,35 @@ const BESIDE: [&str; 7] = [
     "--ipalloc-shared",
 ];
 
-impl Launch {
-    /// On the first host, beside Weave Net.
-    pub(super) fn beside(found: &Found, port: u16) -> Self {
-        let Report { router, ipam, dns } = &found.report;
-        let mut arguments: Vec<String> = BESIDE.map(str::to_owned).into();
-        arguments.push(format!("--port={port}"));
-        arguments.push(match ipam {
-            None => "--ipalloc-range=".to_owned(),
-            Some(ipam) => format!("--ipalloc-range={}", ipam.range),
-        });
-        if let Some(dns) = dns {
-            arguments.push(format!("--dns-domain={}", dns.domain));
-        }
-        // Where they will be once they have moved.
-        let others = found.report.neighbours().into_iter();
-        arguments.extend(others.map(|ip| format!("{ip}:{}", router.port)));
-        Self {
-            arguments,
-            password: found.service.variable("WEAVE_PASSWORD").map(str::to_owned),
-            without_file: true,
-        }
+/// Starts the router on the first host, beside Weave Net.
+pub(super) async fn launch_beside(client: &Client, found: &Found, port: u16) -> anyhow::Result<()> {
+    let Report { router, ipam, dns } = &found.report;
+    let mut command = launch_command(client);
+    command.args(BESIDE).arg(format!("--port={port}"));
+    let range = ipam.as_ref().map_or("", |ipam| &ipam.range);
+    command.arg(format!("--ipalloc-range={range}"));
+    if let Some(dns) = dns {
+        command.arg(format!("--dns-domain={}", dns.domain));
     }
-}
-
-/// Starts the router; comes back when it answers.
-pub(super) async fn launch(client: &Client, how: &Launch) -> anyhow::Result<()> {
-    let mut command = program(client);
-    // It outlives us, whatever variables and the configuration file say.
-    let launch = ["launch", "--foreground=false"];
-    command.args(launch).args(&how.arguments);
-    if let Some(password) = &how.password {
+    // Where they will be once they have moved.
+    let others = found.report.neighbours().into_iter();
+    command.args(others.map(|ip| format!("{ip}:{}", router.port)));
+    if let Some(password) = found.service.variable("WEAVE_PASSWORD") {
         command.env("WEFT_PASSWORD", password);
     }
-    if how.without_file {
-        command.env("WEFT_CONFIG", "");
-    }
+    // The configuration file is for the time after the move.
+    launch(client, command.env("WEFT_CONFIG", "")).await
+}
+
+fn launch_command(client: &Client) -> Command {
+    let mut command = program(client);
+    // It outlives us, whatever variables and the configuration file say.
+    command.args(["launch", "--foreground=false"]);
+    command
+}
+
+/// Starts the router; returns when it answers.
+async fn launch(client: &Client, command: &mut Command) -> anyhow::Result<()> {
     let mut child = command
         .stderr(Stdio::piped())
         .spawn()
@@ -183,11 +168,7 @@ pub(super) async fn take_over(
     // From here on frames to other hosts wait.
     docker.stop(&record.container, STOP_TIMEOUT).await?;
     links.rename(BRIDGE, OLD_BRIDGE).await?;
-    let how = Launch {
-        arguments: first.iter().cloned().collect(),
-        ..Launch::default()
-    };
-    launch(client, &how).await?;
+    launch(client, launch_command(client).args(&first)).await?;
     plug_over(&links, OLD_BRIDGE, BRIDGE, |port| {
         !ROUTER_PORTS.iter().any(|prefix| port.starts_with(prefix))
     })
@@ -250,11 +231,7 @@ async fn bring_names(client: &Client, report: &Report) -> anyhow::Result<()> {
         .names()
         .filter(|name| name.origin == report.router.name);
     for name in own {
-        let container = match name.container.as_str() {
-            "weave:expose" => ContainerId::EXPOSE,
-            "weave:extern" => ContainerId::EXTERN,
-            container => container,
-        };
+        let container = weave_name::holder(&name.container);
         let (Ok(container), Ok(addr)) = (ContainerId::new(container), name.address.parse()) else {
             continue;
         };
@@ -326,13 +303,8 @@ pub(super) async fn release(client: &Client, record: &Record) -> anyhow::Result<
     Ok(())
 }
 
-/// Ends weft where it runs beside Weave Net.
-pub(super) async fn end_beside(client: &Client) -> anyhow::Result<()> {
-    clear(client, SECOND_BRIDGE).await
-}
-
 /// Takes away all that weft has on this host, with this bridge.
-async fn clear(client: &Client, bridge: &str) -> anyhow::Result<()> {
+pub(super) async fn clear(client: &Client, bridge: &str) -> anyhow::Result<()> {
     let name = |text: &str| text.parse().map_err(|error: String| anyhow!(error));
     let args = ResetArgs {
         force: true,

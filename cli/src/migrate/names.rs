@@ -91,14 +91,12 @@ async fn exchange(router: &Client, weave: &WeaveNet) -> anyhow::Result<()> {
         };
         router.add_name(&new).await?;
     }
-    for (name, addr) in told.difference(&own) {
-        weave.remove_name(OURS, name, &addr.to_string()).await?;
+    let path = |(name, addr): &Record| format!("/name/{OURS}/{addr}?fqdn={name}");
+    for gone in told.difference(&own) {
+        weave.call("DELETE", &path(gone)).await?;
     }
-    for (name, addr) in own
-        .difference(&told)
-        .filter(|record| !theirs.contains(record))
-    {
-        weave.add_name(OURS, name, &addr.to_string()).await?;
+    for new in own.difference(&told).filter(|new| !theirs.contains(new)) {
+        weave.call("PUT", &path(new)).await?;
     }
     Ok(())
 }

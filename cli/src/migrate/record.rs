@@ -24,14 +24,6 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub(super) fn of(container: &str, restart: &str) -> Self {
-        Self {
-            container: container.to_owned(),
-            restart: restart.to_owned(),
-            exposed: Vec::new(),
-        }
-    }
-
     pub(super) fn write(&self) -> anyhow::Result<()> {
         let written = || {
             fs::create_dir_all(DEFAULT_STATE_DIR)?;

@@ -1,6 +1,5 @@
 //! Weave Net's settings as weft's, in its configuration file: so they hold at every later start.
 
-use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
@@ -11,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::weave_net::Report;
 use crate::config_file;
+use crate::output::lines;
 
 /// The first line of a file that was written here.
 const HEADER: &str = "# Written by `weft migrate`, from the settings of Weave Net.";
@@ -118,12 +118,8 @@ fn text(report: &Report, beyond: &Beyond<'_>, password: &Path) -> String {
         }
     }
     // What JSON has for these values is TOML as well.
-    settings
-        .into_iter()
-        .fold(format!("{HEADER}\n"), |mut text, (key, value)| {
-            let _ = writeln!(text, "{key} = {value}");
-            text
-        })
+    let line = |(key, value): (&str, Value)| format!("{key} = {value}");
+    format!("{HEADER}\n{}", lines(settings.into_iter().map(line)))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Weave Net's router on this host, as far as a move reads it and tells it names.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
@@ -100,11 +101,7 @@ impl Report {
     pub(super) fn neighbours(&self) -> Vec<String> {
         let connections = self.router.connections.iter().flatten();
         let established = connections.filter(|connection| connection.state == "established");
-        let ips = established.filter_map(|connection| connection.address.rsplit_once(':'));
-        let mut ips: Vec<String> = ips.map(|(ip, _port)| ip.to_owned()).collect();
-        ips.sort_unstable();
-        ips.dedup();
-        ips
+        ips(established.map(|connection| &connection.address))
     }
 
     /// All names there are.
@@ -112,6 +109,13 @@ impl Report {
         let entries = self.dns.iter().flat_map(|dns| dns.entries.iter().flatten());
         entries.filter(|name| name.tombstone == 0)
     }
+}
+
+/// The IP addresses of these `IP:PORT`, sorted and each once.
+pub(super) fn ips<'a>(endpoints: impl Iterator<Item = &'a String>) -> Vec<String> {
+    let ips = endpoints.filter_map(|endpoint| endpoint.rsplit_once(':'));
+    let ips: BTreeSet<&str> = ips.map(|(ip, _port)| ip).collect();
+    ips.into_iter().map(str::to_owned).collect()
 }
 
 impl WeaveNet {
@@ -132,28 +136,8 @@ impl WeaveNet {
         serde_json::from_str(&report).context("Weave Net's report cannot be read")
     }
 
-    /// Has it know a name; both belong to `container`.
-    pub(super) async fn add_name(
-        &self,
-        container: &str,
-        name: &str,
-        address: &str,
-    ) -> anyhow::Result<()> {
-        let path = format!("/name/{container}/{address}?fqdn={name}");
-        self.call("PUT", &path).await.map(drop)
-    }
-
-    pub(super) async fn remove_name(
-        &self,
-        container: &str,
-        name: &str,
-        address: &str,
-    ) -> anyhow::Result<()> {
-        let path = format!("/name/{container}/{address}?fqdn={name}");
-        self.call("DELETE", &path).await.map(drop)
-    }
-
-    async fn call(&self, method: &str, path: &str) -> anyhow::Result<String> {
+    /// Sends a request without a body; returns the body of the answer.
+    pub(super) async fn call(&self, method: &str, path: &str) -> anyhow::Result<String> {
         let address = &self.address;
         let exchange = async {
             let mut stream = TcpStream::connect(address).await?;
@@ -173,11 +157,8 @@ impl WeaveNet {
         let answer = String::from_utf8_lossy(&answer);
         let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
         let first = head.lines().next().unwrap_or_default();
-        if first
-            .split(' ')
-            .nth(1)
-            .is_some_and(|code| code.starts_with('2'))
-        {
+        let code = first.split(' ').nth(1);
+        if code.is_some_and(|code| code.starts_with('2')) {
             return Ok(body.to_owned());
         }
         let answer = format!("{first} {}", body.trim());
