@@ -416,9 +416,8 @@ pub enum LogFormat {
 fn docker_socket(text: &str) -> Result<OrOff<PathBuf>, String> {
     let elsewhere = |why| format!("{why}: containers of another host are its own router's");
     let path = typed::socket_path(text.into()).map_err(elsewhere)?;
-    path.to_string_lossy()
-        .parse()
-        .map_err(|never: std::convert::Infallible| match never {})
+    let Ok(socket) = path.to_string_lossy().parse();
+    Ok(socket)
 }
 
 /// Reads a peer name, for which people take the name of the host.

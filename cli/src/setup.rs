@@ -9,8 +9,7 @@ use anyhow::{Context, bail};
 use weft_plugin::cni::setup;
 
 use crate::args::setup::{
-    SetupArgs, SetupCniArgs, SetupCommand, SetupDockerArgs, SetupDockerPluginArgs, SetupPodmanArgs,
-    SetupWeaveArgs,
+    SetupArgs, SetupCniArgs, SetupCommand, SetupDockerPluginArgs, SetupPodmanArgs, SetupWeaveArgs,
 };
 use crate::caller::{Caller, Done};
 use crate::docker;
@@ -27,20 +26,17 @@ impl Caller {
                 );
                 Ok(())
             }
-            Some(SetupCommand::Docker(args)) => self.setup_docker(args).await,
+            Some(SetupCommand::Docker(args)) => {
+                let notes = docker::setup(&args, &self.client).await?;
+                self.explain(&notes);
+                Ok(())
+            }
             Some(SetupCommand::Cni(args)) => self.setup_cni(&args),
             Some(SetupCommand::Kubernetes(args)) => self.setup_kubernetes(&args).await,
             Some(SetupCommand::Podman(args)) => self.setup_podman(&args),
             Some(SetupCommand::DockerPlugin(args)) => self.setup_docker_plugin(&args).await,
             Some(SetupCommand::Weave(args)) => self.setup_weave(&args),
         }
-    }
-
-    async fn setup_docker(&mut self, args: SetupDockerArgs) -> Done {
-        for note in docker::setup(&args, &self.client).await? {
-            self.output.note(&note);
-        }
-        Ok(())
     }
 
     pub(crate) fn setup_cni(&mut self, args: &SetupCniArgs) -> Done {

@@ -99,12 +99,12 @@ impl Variables {
         let blamed = match error.get(ContextKind::InvalidArg) {
             Some(ContextValue::String(arg)) => {
                 let flag = arg.split([' ', '[']).next();
-                self.0.iter().find(|(given, _)| flag == Some(given))
+                flag.and_then(|flag| self.origin(flag))
             }
             _ => None,
         };
-        if let Some((_, variable)) = blamed {
-            let variable = ContextValue::String(variable.clone());
+        if let Some(variable) = blamed {
+            let variable = ContextValue::String(variable.to_owned());
             error.insert(ContextKind::InvalidArg, variable);
         }
         error
