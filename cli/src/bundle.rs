@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use weft_api::Client;
+use weft_api::survey::Survey;
 
 use crate::caller::{Caller, Done};
 use crate::check::Outcome;
@@ -80,19 +81,10 @@ async fn everything(client: &Client) -> String {
     };
     add("weft", env!("CARGO_PKG_VERSION"));
     let survey = client.survey().await;
-    let checked = survey.as_ref().map(|survey| Outcome::new(survey.clone()));
-    add(
-        "weft check",
-        &said(checked.map(|outcome| outcome.text(Paint::Plain))),
-    );
-    add(
-        "weft report",
-        &said(client.status().await.map(|report| json(&report))),
-    );
-    add(
-        "what each host says",
-        &said(survey.map(|survey| json(&survey))),
-    );
+    let check = |survey: &Survey| Outcome::new(survey.clone()).text(Paint::Plain);
+    add("weft check", &said(survey.as_ref().map(check)));
+    add("weft report", &said(client.status().await.map(json)));
+    add("what each host says", &said(survey.map(json)));
     add("metrics", &said(client.metrics().await));
     for command in COMMANDS {
         add(command, &output(command));
@@ -100,8 +92,8 @@ async fn everything(client: &Client) -> String {
     text
 }
 
-fn json(value: &impl serde::Serialize) -> String {
-    said(serde_json::to_string_pretty(value))
+fn json(value: impl serde::Serialize) -> String {
+    said(serde_json::to_string_pretty(&value))
 }
 
 fn said<E: std::fmt::Display>(result: Result<String, E>) -> String {

@@ -1,6 +1,6 @@
 //! Where everything is printed, and how: text or JSON, with colour or without.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use serde::Serialize;
@@ -13,14 +13,6 @@ pub struct Output {
     paint: Paint,
     remarks: Box<dyn Write>,
     error_label: String,
-}
-
-impl fmt::Debug for Output {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut out = f.debug_struct("Output");
-        out.field("json", &self.json).field("paint", &self.paint);
-        out.finish_non_exhaustive()
-    }
 }
 
 /// The results cannot be written.

@@ -106,13 +106,10 @@ pub(crate) fn unknown(name: &str) -> anyhow::Error {
 /// Why nothing of this name is found: it may be a host that is gone, and still owns addresses.
 fn missing(report: &Report, target: &str) -> anyhow::Error {
     let mut owners = report.all_pools().flat_map(|ipam| &ipam.owners);
-    let gone = owners.find(|owner| !owner.reachable && owner.nickname == target);
-    match gone {
-        Some(_) => {
-            anyhow!("{target} is not reached: no route leads there: is weft running on it?")
-        }
-        None => unknown(target),
+    if owners.any(|owner| !owner.reachable && owner.nickname == target) {
+        return anyhow!("{target} is not reached: no route leads there: is weft running on it?");
     }
+    unknown(target)
 }
 
 /// An address, else a name, else a host.

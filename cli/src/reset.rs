@@ -7,7 +7,7 @@ mod docker;
 mod foreign_state;
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -203,15 +203,11 @@ fn set_aside(state_dir: &Path) -> anyhow::Result<Option<String>> {
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH);
     let name = format!("cloned-{}.json", seconds.map_or(0, |s| s.as_secs()));
     let to = state_dir.join(name);
+    let kept = to.display();
     match fs::rename(state_dir.join(STATE_FILE), &to) {
-        Ok(()) => Ok(Some(format!(
-            "the other host's state is kept as {}",
-            to.display()
-        ))),
+        Ok(()) => Ok(Some(format!("the other host's state is kept as {kept}"))),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => {
-            Err(error).with_context(|| format!("cannot set aside the state as {}", to.display()))
-        }
+        Err(error) => Err(error).with_context(|| format!("cannot set aside the state as {kept}")),
     }
 }
 
@@ -231,22 +227,16 @@ fn remove_state(state_dir: &Path) -> anyhow::Result<()> {
             delete(&entry.path())?;
         }
     }
+    // Files that are not ours, or a mount point: the directory stays.
+    let in_use = [ErrorKind::DirectoryNotEmpty, ErrorKind::ResourceBusy];
     match fs::remove_dir(state_dir) {
-        // Files that are not ours, or a mount point: the directory stays.
-        Err(error) if !is_in_use(&error) => {
-            Err(error).with_context(|| format!("cannot delete {}", state_dir.display()))
-        }
-        Ok(()) | Err(_) => Ok(()),
+        Err(error) if in_use.contains(&error.kind()) => Ok(()),
+        removed => removed.with_context(|| format!("cannot delete {}", state_dir.display())),
     }
 }
 
 fn delete(file: &Path) -> anyhow::Result<()> {
     fs::remove_file(file).with_context(|| format!("cannot delete {}", file.display()))
-}
-
-fn is_in_use(error: &io::Error) -> bool {
-    let kind = error.kind();
-    kind == ErrorKind::DirectoryNotEmpty || kind == ErrorKind::ResourceBusy
 }
 
 /// The router's one file of state. These names are given by the root package, in `state/store.rs`, `kubernetes/kept.rs`,

@@ -2,7 +2,7 @@
 
 use weft_api::service::{Service, ServiceInfo};
 
-use crate::args::service::{AddServiceArgs, ServiceCommand};
+use crate::args::service::ServiceCommand;
 use crate::caller::{Caller, Done};
 use crate::output::{count, joined, table_with_trouble};
 
@@ -10,7 +10,13 @@ impl Caller {
     pub(crate) async fn service(&mut self, what: ServiceCommand) -> Done {
         match what {
             ServiceCommand::Add(args) => {
-                let added = self.client.apply_service(&service(args)).await?;
+                let service = Service {
+                    name: args.name,
+                    ports: args.ports,
+                    labels: args.labels.into_iter().collect(),
+                    addresses: args.addresses,
+                };
+                let added = self.client.apply_service(&service).await?;
                 self.show(&[added], |added| list(added))
             }
             ServiceCommand::List => {
@@ -24,15 +30,6 @@ impl Caller {
                 Ok(())
             }
         }
-    }
-}
-
-fn service(args: AddServiceArgs) -> Service {
-    Service {
-        name: args.name,
-        ports: args.ports,
-        labels: args.labels.into_iter().collect(),
-        addresses: args.addresses,
     }
 }
 

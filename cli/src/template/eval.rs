@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::TemplateError;
 use super::parse::{Block, Kind, Node, Pipeline, Start, Term};
+use crate::output::joined;
 
 /// Fills in the values of a report.
 pub(super) fn fill(nodes: &[Node], report: &Value) -> Result<String, TemplateError> {
@@ -165,7 +166,7 @@ fn folded(name: &str) -> String {
 /// What could have been written instead.
 fn describe(value: &Value) -> String {
     match value {
-        Value::Object(fields) => fields.keys().cloned().collect::<Vec<_>>().join(", "),
+        Value::Object(fields) => joined(fields.keys(), ", "),
         Value::Array(items) if items.is_empty() => "no items".to_owned(),
         Value::Array(items) => format!("items 0 to {}", items.len() - 1),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
@@ -229,11 +230,8 @@ fn call(name: &str, arguments: &[Value]) -> Result<Value, &'static str> {
         ("gt", [a, b]) => compare(a, b).is_some_and(Ordering::is_gt).into(),
         ("ge", [a, b]) => compare(a, b).is_some_and(Ordering::is_ge).into(),
         ("eq" | "ne" | "lt" | "le" | "gt" | "ge", _) => return Err("two values are compared"),
-        ("print", all) => all.iter().map(shown).collect::<Vec<_>>().join(" ").into(),
-        ("println", all) => {
-            let texts: Vec<String> = all.iter().map(shown).collect();
-            format!("{}\n", texts.join(" ")).into()
-        }
+        ("print", all) => joined(all.iter().map(shown), " ").into(),
+        ("println", all) => (joined(all.iter().map(shown), " ") + "\n").into(),
         ("printf", [Value::String(format), values @ ..]) => formatted(format, values).into(),
         ("printf", _) => return Err("printf takes a format and values"),
         _ => return Err("there is no such function"),

@@ -268,13 +268,11 @@ impl Parser {
 
     fn enter(&mut self, action: &str) -> Result<(), TemplateError> {
         self.depth += 1;
-        match self.depth {
-            ..=MAX_DEPTH => Ok(()),
-            _ => Err(error(
-                &first_word(action).0.chars().take(20).collect::<String>(),
-                "it is nested too deep",
-            )),
+        if self.depth > MAX_DEPTH {
+            let word: String = first_word(action).0.chars().take(20).collect();
+            return Err(error(&word, "it is nested too deep"));
         }
+        Ok(())
     }
 }
 
@@ -292,14 +290,12 @@ fn error(text: &str, why: &'static str) -> TemplateError {
 }
 
 fn word(word: &str) -> Term {
-    let literal = match word {
-        "true" => Some(Value::Bool(true)),
-        "false" => Some(Value::Bool(false)),
-        "nil" => Some(Value::Null),
-        _ => word.parse::<i64>().ok().map(Value::from),
-    };
-    if let Some(literal) = literal {
-        Term::Literal(literal)
+    if let Ok(is) = word.parse::<bool>() {
+        Term::Literal(is.into())
+    } else if let Ok(number) = word.parse::<i64>() {
+        Term::Literal(number.into())
+    } else if word == "nil" {
+        Term::Literal(Value::Null)
     } else if FUNCTIONS.contains(&word) {
         Term::Function(word.to_owned())
     } else if let Some(variable) = word.strip_prefix('$') {
