@@ -1,9 +1,9 @@
 //! Connections to the API server: TLS, checked against the cluster's own authority.
 
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
@@ -77,7 +77,8 @@ impl Client {
             server: server.clone(),
             why,
         };
-        let config = trusting(&account.files.join("ca.crt"))?;
+        let authority = account.files.join("ca.crt");
+        let config = trusting(&authority).map_err(|error| ApiError::file(&authority, error))?;
         let name = ServerName::try_from(account.host.clone());
         let name = name.map_err(|error| unreachable(error.to_string()))?;
         let connecting = async {
@@ -94,15 +95,9 @@ impl Client {
             socket.set_tcp_user_timeout(Some(DEAD))?;
             TlsConnector::from(config).connect(name, stream).await
         };
-        let stream = match timeout(CONNECT, connecting).await {
-            Ok(connected) => connected.map_err(|error| unreachable(error.to_string()))?,
-            Err(_) => {
-                return Err(unreachable(format!(
-                    "no answer within {} s",
-                    CONNECT.as_secs()
-                )));
-            }
-        };
+        let late = |_| unreachable(format!("no answer within {} s", CONNECT.as_secs()));
+        let connected = timeout(CONNECT, connecting).await.map_err(late)?;
+        let stream = connected.map_err(|error| unreachable(error.to_string()))?;
         let (sender, driver) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| unreachable(error.to_string()))?;
@@ -120,13 +115,9 @@ impl Client {
     /// The secret by which the server knows us.
     fn token(&self) -> Result<HeaderValue, ApiError> {
         let file = self.0.files.join("token");
-        let wrong = |why: String| ApiError::File {
-            file: file.clone(),
-            why,
-        };
-        let token = fs::read_to_string(&file).map_err(|error| wrong(error.to_string()))?;
+        let token = fs::read_to_string(&file).map_err(|error| ApiError::file(&file, error))?;
         let header = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
-        let mut header = header.map_err(|_| wrong("it holds no token".to_owned()))?;
+        let mut header = header.map_err(|_| ApiError::file(&file, "it holds no token"))?;
         header.set_sensitive(true);
         Ok(header)
     }
@@ -208,26 +199,18 @@ pub(crate) fn cause(error: &dyn std::error::Error) -> String {
 }
 
 /// What trusts the certificates that this authority signed, and no others.
-fn trusting(file: &Path) -> Result<Arc<ClientConfig>, ApiError> {
-    let wrong = |why: String| ApiError::File {
-        file: file.to_owned(),
-        why,
-    };
-    let text = fs::read(file).map_err(|error: io::Error| wrong(error.to_string()))?;
+fn trusting(file: &Path) -> Result<Arc<ClientConfig>, Box<dyn std::error::Error + Send + Sync>> {
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&text) {
-        let certificate = certificate.map_err(|error| wrong(error.to_string()))?;
-        let added = roots.add(certificate);
-        added.map_err(|error| wrong(error.to_string()))?;
+    for certificate in CertificateDer::pem_slice_iter(&fs::read(file)?) {
+        roots.add(certificate?)?;
     }
     if roots.is_empty() {
-        return Err(wrong("it holds no certificate".to_owned()));
+        return Err("it holds no certificate".into());
     }
     #[expect(deprecated, reason = "as above")]
     let provider = Arc::new(default_provider());
     let config =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.map_err(|error| wrong(error.to_string()))?;
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let config = config.with_root_certificates(roots).with_no_client_auth();
     Ok(Arc::new(config))
 }

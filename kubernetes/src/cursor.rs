@@ -18,7 +18,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::error::{ApiError, Status};
-use crate::objects::{Metadata, Object};
+use crate::objects::Object;
 use crate::update::Update;
 
 /// How many objects of the database are asked for at a time.
@@ -27,7 +27,7 @@ const PAGE: u32 = 500;
 /// What is known, and what comes next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cursor {
-    /// What is added to each question, such as `fieldSelector=…`.
+    /// What each query begins with, such as `fieldSelector=…&`; may be empty.
     filter: String,
     /// The version that was heard last.
     version: String,
@@ -88,8 +88,9 @@ struct Event {
 impl Cursor {
     /// Nothing is known yet.
     pub(crate) fn new(filter: &str) -> Self {
+        let separator = if filter.is_empty() { "" } else { "&" };
         Self {
-            filter: filter.to_owned(),
+            filter: format!("{filter}{separator}"),
             version: String::new(),
             next: Next::List(Which::Any),
         }
@@ -97,33 +98,23 @@ impl Cursor {
 
     /// What to ask next. The server is to end a watch after `timeout`.
     pub(crate) fn question(&self, timeout: Duration) -> Question {
-        let version = &self.version;
-        let query = match self.next {
-            Next::List(Which::Any) => "resourceVersion=0".to_owned(),
-            Next::List(Which::NotBefore) => format!("resourceVersion={version}"),
-            Next::List(Which::Latest) => format!("limit={PAGE}"),
-            Next::Watch => format!(
-                "watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={version}",
-                timeout.as_secs().max(1)
-            ),
-        };
-        let query = match self.filter.as_str() {
-            "" => query,
-            filter => format!("{filter}&{query}"),
-        };
+        let (filter, version) = (&self.filter, &self.version);
         match self.next {
-            Next::List(_) => Question::List(query),
-            Next::Watch => Question::Watch(query),
+            Next::List(Which::Any) => Question::List(format!("{filter}resourceVersion=0")),
+            Next::List(Which::NotBefore) => {
+                Question::List(format!("{filter}resourceVersion={version}"))
+            }
+            Next::List(Which::Latest) => Question::List(format!("{filter}limit={PAGE}")),
+            Next::Watch => Question::Watch(format!(
+                "{filter}watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={version}",
+                timeout.as_secs().max(1)
+            )),
         }
     }
 
     /// The question for the next page, which names no version.
     pub(crate) fn next_page(&self, next: &str) -> String {
-        let filter = match self.filter.as_str() {
-            "" => String::new(),
-            filter => format!("{filter}&"),
-        };
-        format!("{filter}limit={PAGE}&continue={next}")
+        format!("{}limit={PAGE}&continue={next}", self.filter)
     }
 
     /// All objects are known, as of the last page.
@@ -156,10 +147,7 @@ impl Cursor {
             }
         };
         let object: T = serde_json::from_value(object).map_err(unreadable)?;
-        let Metadata {
-            resource_version, ..
-        } = object.metadata();
-        self.advance(resource_version);
+        self.advance(&object.metadata().resource_version);
         Ok(Some(update(object)))
     }
 

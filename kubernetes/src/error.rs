@@ -1,6 +1,6 @@
 //! Why an API server does not tell what is asked, and what to do about it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -47,6 +47,14 @@ pub enum ApiError {
     /// It is not what the API promises.
     #[error("an answer cannot be read: {0}")]
     Unreadable(String),
+}
+
+impl ApiError {
+    /// A file of the service account cannot be used.
+    pub(crate) fn file(file: &Path, why: impl ToString) -> Self {
+        let (file, why) = (file.to_owned(), why.to_string());
+        Self::File { file, why }
+    }
 }
 
 /// What a server says where something is wrong.

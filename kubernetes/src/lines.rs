@@ -2,6 +2,8 @@
 
 use bytes::{Buf, BytesMut};
 
+use crate::error::ApiError;
+
 /// What came of a line that has not ended yet.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
@@ -10,13 +12,9 @@ pub(crate) struct Lines {
     searched: usize,
 }
 
-/// The line is longer than any object that a server keeps.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct TooLong;
-
 impl Lines {
-    /// The most bytes of a line.
-    pub(crate) const MAX: usize = 16 << 20;
+    /// The most bytes of a line: more than any object that a server keeps.
+    const MAX: usize = 16 << 20;
 
     /// Takes the next piece in.
     pub(crate) fn add(&mut self, piece: &[u8]) {
@@ -24,7 +22,7 @@ impl Lines {
     }
 
     /// The next line that is whole, without its end.
-    pub(crate) fn next(&mut self) -> Result<Option<BytesMut>, TooLong> {
+    pub(crate) fn next(&mut self) -> Result<Option<BytesMut>, ApiError> {
         let new = self.rest.get(self.searched..).unwrap_or_default();
         match new.iter().position(|byte| *byte == b'\n') {
             Some(at) => {
@@ -33,7 +31,7 @@ impl Lines {
                 self.searched = 0;
                 Ok(Some(line))
             }
-            None if self.rest.len() > Self::MAX => Err(TooLong),
+            None if self.rest.len() > Self::MAX => Err(ApiError::TooLong(Self::MAX >> 20)),
             None => {
                 self.searched = self.rest.len();
                 Ok(None)
@@ -67,6 +65,6 @@ mod tests {
         lines.add(&vec![b'x'; Lines::MAX]);
         assert_eq!(lines.next(), Ok(None));
         lines.add(b"x");
-        assert_eq!(lines.next(), Err(TooLong));
+        assert_eq!(lines.next(), Err(ApiError::TooLong(16)));
     }
 }

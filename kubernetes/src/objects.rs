@@ -125,18 +125,12 @@ impl Pod {
 
     /// The pod with no more than its name and what [`Pod::is`] compares.
     pub fn identity(self) -> Self {
-        let Metadata {
-            name,
-            namespace,
-            uid,
-            mut annotations,
-            ..
-        } = self.metadata;
+        let mut annotations = self.metadata.annotations;
         annotations.retain(|key, _| key == Self::MIRRORED);
         let metadata = Metadata {
-            name,
-            namespace,
-            uid,
+            name: self.metadata.name,
+            namespace: self.metadata.namespace,
+            uid: self.metadata.uid,
             annotations,
             ..Metadata::default()
         };

@@ -146,10 +146,7 @@ impl<T: Object> Reflector<T> {
                 }
             };
             lines.add(piece.data_ref().map_or(&[], |data| data));
-            while let Some(line) = lines
-                .next()
-                .map_err(|_| ApiError::TooLong(Lines::MAX >> 20))?
-            {
+            while let Some(line) = lines.next()? {
                 let update = self.cursor.heard(&line)?;
                 if let Some(update) = update {
                     self.tell(update).await;
