@@ -16,6 +16,7 @@ use std::mem::MaybeUninit;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 
+use nix::errno::Errno;
 use nix::libc;
 use socket2::SockAddr;
 
@@ -114,7 +115,7 @@ fn send_message(
     way: UdpPath,
 ) -> io::Result<()> {
     let to = SockAddr::from(way.to);
-    let mut control = Control::default();
+    let mut control = ControlMessages::default();
     let mut part = libc::iovec {
         iov_base: bytes.as_ptr().cast_mut().cast(),
         iov_len: bytes.len(),
@@ -125,15 +126,8 @@ fn send_message(
     message.msg_namelen = to.len();
     message.msg_iov = &raw mut part;
     message.msg_iovlen = 1;
-    message.msg_control = (&raw mut control).cast();
-    let mut len = 0;
     if let Some(size) = size {
-        put(
-            &mut control,
-            &mut len,
-            (libc::SOL_UDP, libc::UDP_SEGMENT),
-            size,
-        );
+        control.push(libc::SOL_UDP, libc::UDP_SEGMENT, size);
     }
     match (way.from, way.to.ip()) {
         (Some(IpAddr::V4(from)), IpAddr::V4(_)) => {
@@ -144,12 +138,7 @@ fn send_message(
                 },
                 ipi_addr: libc::in_addr { s_addr: 0 },
             };
-            put(
-                &mut control,
-                &mut len,
-                (libc::SOL_IP, libc::IP_PKTINFO),
-                info,
-            );
+            control.push(libc::SOL_IP, libc::IP_PKTINFO, info);
         }
         (Some(IpAddr::V6(from)), IpAddr::V6(_)) => {
             let info = libc::in6_pktinfo {
@@ -158,45 +147,49 @@ fn send_message(
                 },
                 ipi6_ifindex: 0,
             };
-            put(
-                &mut control,
-                &mut len,
-                (libc::SOL_IPV6, libc::IPV6_PKTINFO),
-                info,
-            );
+            control.push(libc::SOL_IPV6, libc::IPV6_PKTINFO, info);
         }
         _ => {}
     }
-    message.msg_controllen = len as _;
+    message.msg_control = (&raw mut control.buffer).cast();
+    message.msg_controllen = control.len as _;
     // SAFETY: the descriptor is open, and all that the message points to outlives the call, which only
     // reads it.
     let sent = unsafe { libc::sendmsg(socket.as_raw_fd(), &raw const message, libc::MSG_DONTWAIT) };
-    if sent < 0 {
-        return Err(io::Error::last_os_error());
-    }
+    Errno::result(sent)?;
     Ok(())
 }
 
-/// Writes one thing that the kernel is told beside the bytes behind those that are there, `len` bytes of them.
-fn put<T: Copy>(control: &mut Control, len: &mut usize, (level, kind): (i32, i32), value: T) {
-    // SAFETY: these only compute.
-    let (space, whole) = unsafe {
-        let size = size_of::<T>() as u32;
-        (libc::CMSG_SPACE(size) as usize, libc::CMSG_LEN(size))
-    };
-    if *len + space > size_of::<Control>() {
-        return;
+/// The control messages of one `sendmsg`.
+#[derive(Default)]
+struct ControlMessages {
+    buffer: Control,
+    /// The bytes in use.
+    len: usize,
+}
+
+impl ControlMessages {
+    /// Appends a message, if there is room for it.
+    fn push<T: Copy>(&mut self, level: i32, kind: i32, value: T) {
+        // SAFETY: these only compute.
+        let (space, whole) = unsafe {
+            let size = size_of::<T>() as u32;
+            (libc::CMSG_SPACE(size) as usize, libc::CMSG_LEN(size))
+        };
+        if self.len + space > size_of::<Control>() {
+            return;
+        }
+        // SAFETY: there is room for the entry, by the line above, and it begins where an entry may: the buffer is aligned
+        // as its header, and the space that entries take is a multiple of that.
+        unsafe {
+            let entry: *mut libc::cmsghdr = self.buffer.as_mut_ptr().byte_add(self.len).cast();
+            (*entry).cmsg_level = level;
+            (*entry).cmsg_type = kind;
+            (*entry).cmsg_len = whole as _;
+            libc::CMSG_DATA(entry).cast::<T>().write_unaligned(value);
+        }
+        self.len += space;
     }
-    // SAFETY: there is room for the entry, by the line above, and it begins where an entry may: the buffer is aligned
-    // as its header, and the space that entries take is a multiple of that.
-    unsafe {
-        let entry = control.as_mut_ptr().byte_add(*len).cast::<libc::cmsghdr>();
-        (*entry).cmsg_level = level;
-        (*entry).cmsg_type = kind;
-        (*entry).cmsg_len = whole as _;
-        libc::CMSG_DATA(entry).cast::<T>().write_unaligned(value);
-    }
-    *len += space;
 }
 
 /// So the kernel answers to what cannot be as it is said.

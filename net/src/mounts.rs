@@ -36,33 +36,30 @@ pub fn cut_off() -> Result<(), MountError> {
 
 /// Mounts `/proc` anew, so that it shows the process numbers of our pid namespace.
 pub fn mount_proc() -> Result<(), MountError> {
-    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    let target = Path::new("/proc");
-    mount(Some("proc"), target, Some("proc"), flags, None::<&str>)
-        .map_err(mount_error("proc", target))
+    mount_new("proc", Path::new("/proc"), MsFlags::MS_NOEXEC, None)
 }
 
 /// Mounts `/sys` anew, so that it shows the links of our network namespace. Where the system does
 /// not allow that (masked `/sys`), an empty directory stands there: never the links of another.
 pub fn mount_sys() -> Result<(), MountError> {
-    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let target = Path::new("/sys");
-    mount(Some("sysfs"), target, Some("sysfs"), flags, None::<&str>)
-        .map_err(mount_error("sysfs", target))
-        .or_else(|_| mount_tmpfs(target))
+    mount_new("sysfs", target, MsFlags::MS_NOEXEC, None).or_else(|_| mount_tmpfs(target))
 }
 
 /// Mounts an empty directory in memory (mode 0755).
 pub fn mount_tmpfs(target: &Path) -> Result<(), MountError> {
-    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    mount(
-        Some("tmpfs"),
-        target,
-        Some("tmpfs"),
-        flags,
-        Some("mode=0755"),
-    )
-    .map_err(mount_error("tmpfs", target))
+    mount_new("tmpfs", target, MsFlags::empty(), Some("mode=0755"))
+}
+
+/// Mounts a new file system of a kind, `nosuid` and `nodev` in addition to `flags`.
+fn mount_new(
+    kind: &str,
+    target: &Path,
+    flags: MsFlags,
+    options: Option<&str>,
+) -> Result<(), MountError> {
+    let flags = flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    mount(Some(kind), target, Some(kind), flags, options).map_err(mount_error(kind, target))
 }
 
 /// Makes a file or directory, with what is mounted below it, appear at `target` too.

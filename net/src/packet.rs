@@ -88,19 +88,8 @@ impl PacketReceiver {
 
     /// Waits for the next frame, of which the buffer takes as much as it holds; says how much.
     pub async fn next(&self, buf: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let mut ready = self.0.ready(COMES).await?;
-            let taken = ready.try_io(|socket| {
-                Ok(recv(
-                    socket.get_ref().as_raw_fd(),
-                    buf,
-                    MsgFlags::MSG_DONTWAIT,
-                )?)
-            });
-            if let Ok(taken) = taken {
-                return taken;
-            }
-        }
+        let take = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), buf, MsgFlags::MSG_DONTWAIT)?);
+        self.0.async_io(COMES, take).await
     }
 }
 
@@ -123,45 +112,41 @@ pub(crate) fn link_address(index: u32, ethertype: u16) -> io::Result<SockAddr> {
 
 /// Takes packets of the type `PACKET_HOST` whole, and no others. In classic BPF (linux/filter.h): load, compare, return.
 const FOR_THIS_LINK: [SockFilter; 4] = [
-    instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, PACKET_TYPE),
-    instruction(
-        libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K,
-        1,
-        libc::PACKET_HOST as u32,
-    ),
-    instruction(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
-    instruction(libc::BPF_RET | libc::BPF_K, 0, 0),
+    instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, PACKET_TYPE),
+    either(libc::PACKET_HOST as u32, 0, 1),
+    instruction(libc::BPF_RET | libc::BPF_K, u32::MAX),
+    instruction(libc::BPF_RET | libc::BPF_K, 0),
 ];
 /// Takes all but what the bridge sends out, which came in by another port.
 const NOT_OUTGOING: [SockFilter; 4] = [
-    instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, PACKET_TYPE),
+    instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, PACKET_TYPE),
     either(libc::PACKET_OUTGOING as u32, 1, 0),
-    instruction(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
-    instruction(libc::BPF_RET | libc::BPF_K, 0, 0),
+    instruction(libc::BPF_RET | libc::BPF_K, u32::MAX),
+    instruction(libc::BPF_RET | libc::BPF_K, 0),
 ];
 /// See [`PacketReceiver::watch`].
 const WHO_TALKS: [SockFilter; 17] = [
-    instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, PACKET_TYPE),
+    instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, PACKET_TYPE),
     // What the bridge sends out came in by another port, where it is seen.
     either(libc::PACKET_OUTGOING as u32, 14, 0),
-    instruction(libc::BPF_LD | libc::BPF_H | libc::BPF_ABS, 0, 12),
+    instruction(libc::BPF_LD | libc::BPF_H | libc::BPF_ABS, 12),
     either(0x0800, 0, 5),
     // IPv4: the flags of TCP are behind a header of some length.
-    instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 0, 14 + 9),
+    instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 14 + 9),
     either(libc::IPPROTO_TCP as u32, 0, 9),
-    instruction(libc::BPF_LDX | libc::BPF_B | libc::BPF_MSH, 0, 14),
-    instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_IND, 0, 14 + 13),
+    instruction(libc::BPF_LDX | libc::BPF_B | libc::BPF_MSH, 14),
+    instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_IND, 14 + 13),
     SockFilter::new(JUMP_IF_SET, 6, 7, BEGINS_OR_ENDS),
     either(0x86dd, 0, 4),
     // IPv6, where extension headers are rare.
-    instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 0, 14 + 6),
+    instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 14 + 6),
     either(libc::IPPROTO_TCP as u32, 0, 3),
-    instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 0, 14 + 40 + 13),
+    instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 14 + 40 + 13),
     SockFilter::new(JUMP_IF_SET, 1, 2, BEGINS_OR_ENDS),
     // ARP.
     either(0x0806, 0, 1),
-    instruction(libc::BPF_RET | libc::BPF_K, 0, 256),
-    instruction(libc::BPF_RET | libc::BPF_K, 0, 0),
+    instruction(libc::BPF_RET | libc::BPF_K, 256),
+    instruction(libc::BPF_RET | libc::BPF_K, 0),
 ];
 const JUMP_IF_SET: u16 = (libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K) as u16;
 /// FIN, SYN and RST.
@@ -176,9 +161,9 @@ const fn either(k: u32, equal: u8, other: u8) -> SockFilter {
 /// Where a filter finds a packet's type.
 const PACKET_TYPE: u32 = (libc::SKF_AD_OFF + libc::SKF_AD_PKTTYPE) as u32;
 
-/// `skip` instructions are left out if a comparison fails.
-const fn instruction(code: u32, skip: u8, k: u32) -> SockFilter {
-    SockFilter::new(code as u16, 0, skip, k)
+/// An instruction that does not jump.
+const fn instruction(code: u32, k: u32) -> SockFilter {
+    SockFilter::new(code as u16, 0, 0, k)
 }
 
 /// Room for a moment of a fast stream.

@@ -132,9 +132,7 @@ pub(crate) fn remedy(kind: io::ErrorKind) -> &'static str {
 /// [`SandboxError::Forbidden`] and [`SandboxError::TooMany`] say what to change on the system.
 pub fn make_namespaces(kinds: &[Namespace]) -> Result<(), SandboxError> {
     let (user, group) = (geteuid(), getegid());
-    let flags = kinds
-        .iter()
-        .fold(CloneFlags::empty(), |all, kind| all | kind.flag());
+    let flags: CloneFlags = kinds.iter().map(|kind| kind.flag()).collect();
     unshare(flags).map_err(unshare_error)?;
     if kinds.contains(&Namespace::User) {
         // The order is the kernel's: groups are mapped only once they can no longer be changed.
@@ -290,16 +288,13 @@ pub struct Signals(SigSet);
 impl Signals {
     /// Holds the signals back from here on, in this thread.
     pub fn hold() -> io::Result<Self> {
-        let mut set = SigSet::empty();
-        for signal in [
+        let set = SigSet::from_iter([
             Signal::SIGCHLD,
             Signal::SIGINT,
             Signal::SIGQUIT,
             Signal::SIGTERM,
             Signal::SIGHUP,
-        ] {
-            set.add(signal);
-        }
+        ]);
         set.thread_block()?;
         Ok(Self(set))
     }

@@ -9,6 +9,7 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
+use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, SockAddr, SockRef, Socket, Type};
@@ -134,11 +135,8 @@ pub(crate) fn set_option(
             len,
         )
     };
-    if done == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    Errno::result(done)?;
+    Ok(())
 }
 
 /// Some 10 ms at 6.4 Gbit/s: as long as a busy machine may keep the receiving thread waiting. It holds what four TCP
