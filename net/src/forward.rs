@@ -36,7 +36,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, spawn_blocking};
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
@@ -123,12 +123,11 @@ fn bridges_in(rules: impl Iterator<Item = String>) -> BTreeSet<String> {
 
 async fn remove_passes(bridge: &str, passes: &'static [Pass]) {
     let bridge = bridge.to_owned();
-    let removed = in_background(move || {
+    let removed = spawn_blocking(move || {
         for filter in xtables::all() {
             filter.remove(&bridge, passes);
         }
         nft::remove(&bridge, passes);
-        Ok(Forwarding::NotFiltered)
     });
     // Nothing in it fails.
     let _ = removed.await;
@@ -190,7 +189,7 @@ impl RuleChange {
 pub struct Guard {
     wanted: watch::Sender<Wanted>,
     outcomes: watch::Receiver<Outcome>,
-    task: AbortHandle,
+    _task: JoinSet<()>,
 }
 
 impl Guard {
@@ -199,11 +198,10 @@ impl Guard {
     pub fn start() -> Self {
         let (sender, outcomes) = watch::channel(Outcome::default());
         let (wanted, those) = watch::channel(Wanted::default());
-        let task = tokio::spawn(keep(those, sender)).abort_handle();
         Self {
             wanted,
             outcomes,
-            task,
+            _task: JoinSet::from_iter([keep(those, sender)]),
         }
     }
 
@@ -258,12 +256,6 @@ impl Guard {
     }
 }
 
-impl Drop for Guard {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 async fn keep(mut wanted: watch::Receiver<Wanted>, outcomes: watch::Sender<Outcome>) {
     let mut changes = Changes::watch();
     let mut before = Wanted::default();
@@ -300,16 +292,13 @@ async fn keep(mut wanted: watch::Receiver<Wanted>, outcomes: watch::Sender<Outco
         found = both(found, shut_out(&now.bridges, &mut routers).await);
         if now.ipv6 {
             let bridges = now.bridges.clone();
-            found = both(
-                found,
-                in_background(move || reverse_path::check(&bridges)).await,
-            );
+            let checked = in_background(move || reverse_path::check(&bridges));
+            found = both(found, checked.await);
         }
         let changed = found == Ok(Forwarding::NowAccepted);
         let trouble = found.err();
-        if let Some(error) = trouble
-            .as_ref()
-            .filter(|_| outcomes.borrow().trouble != trouble)
+        if let Some(error) = &trouble
+            && outcomes.borrow().trouble != trouble
         {
             warn!("{error}");
         }
@@ -349,9 +338,7 @@ async fn translate(exposed: &Exposed, table: &mut SavedTable) -> Result<Forwardi
     match table.keep(masquerade::LIST, exposed.script()).await {
         // There is nothing to translate, and hardly ever a Docker bridge to keep apart.
         Err(NftError::NoTool) if exposed.masqueraded.is_empty() => Ok(Forwarding::NotFiltered),
-        Err(error) => Err(MasqueradeError::from(error).into()),
-        Ok(true) => Ok(Forwarding::NowAccepted),
-        Ok(false) => Ok(Forwarding::NotFiltered),
+        kept => Ok(kept.map_err(MasqueradeError::from)?),
     }
 }
 
@@ -370,12 +357,9 @@ async fn shut_out(
     bridges: &BTreeSet<String>,
     table: &mut SavedTable,
 ) -> Result<Forwarding, ForwardError> {
-    let kept = table.keep(routers::LIST, routers::script(bridges.iter()));
-    match kept.await {
-        Ok(true) => Ok(Forwarding::NowAccepted),
-        Ok(false) => Ok(Forwarding::NotFiltered),
-        Err(error) => Err(ForwardError::Routers(error.to_string())),
-    }
+    let script = routers::script(bridges.iter());
+    let kept = table.keep(routers::LIST, script).await;
+    kept.map_err(|error| ForwardError::Routers(error.to_string()))
 }
 
 async fn in_background(
@@ -424,10 +408,7 @@ fn both(
     one: Result<Forwarding, ForwardError>,
     other: Result<Forwarding, ForwardError>,
 ) -> Result<Forwarding, ForwardError> {
-    match (one, other) {
-        (Ok(one), Ok(other)) => Ok(one.max(other)),
-        (Err(error), _) | (Ok(_), Err(error)) => Err(error),
-    }
+    Ok(one?.max(other?))
 }
 
 /// Runs a tool; none if there is no such tool.
@@ -441,6 +422,14 @@ fn run(tool: &str, arguments: &[&str]) -> Result<Option<Output>, ForwardError> {
         }
     }
     Ok(None)
+}
+
+/// What a tool printed, if it succeeded.
+fn printed(tool: &str, output: &Output) -> Result<String, ForwardError> {
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        false => Err(refused(tool, &first_line(&output.stderr))),
+    }
 }
 
 fn refused(tool: &str, said: &impl ToString) -> ForwardError {

@@ -175,11 +175,10 @@ impl OptionalTable {
         if script != self.script {
             self.script.clone_from(&script);
             let delete = format!("delete table {}\n", self.name);
-            let part = ((0, script.clone()), [script, delete]);
-            let parts: Parts = Some(part)
-                .into_iter()
-                .filter(|(_, [made, _])| !made.is_empty())
-                .collect();
+            let mut parts = Parts::new();
+            if !script.is_empty() {
+                parts.insert((0, script.clone()), [script, delete]);
+            }
             self.rules.order(move || parts.clone());
         }
     }
@@ -285,9 +284,8 @@ async fn keep(
             Err(error) => Err(RulesetError::Refused(error.to_string())),
         };
         let trouble = done.err();
-        if let Some(error) = trouble
-            .as_ref()
-            .filter(|_| trouble != outcomes.borrow().trouble)
+        if let Some(error) = &trouble
+            && trouble != outcomes.borrow().trouble
         {
             match harm {
                 None => warn!("the nftables table {table} is not up to date: {error}"),

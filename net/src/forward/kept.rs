@@ -1,5 +1,6 @@
 //! A table of our own that others may flush.
 
+use super::Forwarding;
 use crate::nft::{self, NftError};
 
 /// What it should be, and how `nft` printed it when it was that.
@@ -11,24 +12,24 @@ pub(crate) struct SavedTable {
 
 impl SavedTable {
     /// Has a script carried out if it is another one than before, or if what `list` prints is not what it was.
-    /// An empty one wants nothing. Answers whether something was done.
+    /// An empty one wants nothing. Returns [`Forwarding::NowAccepted`] if it ran the script.
     pub(crate) async fn keep(
         &mut self,
         list: &'static [&'static str],
         script: String,
-    ) -> Result<bool, NftError> {
+    ) -> Result<Forwarding, NftError> {
         if script.is_empty() {
             *self = Self::default();
-            return Ok(false);
+            return Ok(Forwarding::NotFiltered);
         }
         let is_same = script == self.script && self.printed.is_some();
         if is_same && nft::ask(list).await.ok() == self.printed {
-            return Ok(false);
+            return Ok(Forwarding::NotFiltered);
         }
         self.printed = None;
         nft::apply(script.clone()).await?;
         self.printed = nft::ask(list).await.ok();
         self.script = script;
-        Ok(true)
+        Ok(Forwarding::NowAccepted)
     }
 }

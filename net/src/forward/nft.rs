@@ -9,7 +9,7 @@
 //! which bridge a port is, so there the ports are known by how weft calls them.
 
 use super::xtables::{self, Family, Filter, Kind};
-use super::{COMMENT, ForwardError, Forwarding, Pass, firewalld, first_line, refused, run};
+use super::{COMMENT, ForwardError, Forwarding, Pass, firewalld, printed, run};
 use crate::nfnetlink::generation;
 
 /// A chain that packets run through.
@@ -190,10 +190,8 @@ impl Chain {
 
     fn rule(&self, bridge: &str, pass: Pass) -> Vec<String> {
         let bridge = format!("\"{bridge}\"");
-        let mut words = match self.is_bridged() {
-            true => pass.words(PORTS, "iifname", "oifname"),
-            false => pass.words(&bridge, "iifname", "oifname"),
-        };
+        let links = if self.is_bridged() { PORTS } else { &bridge };
+        let mut words = pass.words(links, "iifname", "oifname");
         words.extend(["accept", "comment"].map(str::to_owned));
         words.push(format!("\"{COMMENT}\""));
         words
@@ -244,10 +242,7 @@ fn drops_all(rule: &str) -> bool {
 /// What the tool printed, if it did what it was asked for.
 fn nft(arguments: &[&str]) -> Result<String, ForwardError> {
     match run("nft", arguments)? {
-        Some(output) if output.status.success() => {
-            Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-        }
-        Some(output) => Err(refused("nft", &first_line(&output.stderr))),
+        Some(output) => printed("nft", &output),
         None => Ok(String::new()),
     }
 }

@@ -6,7 +6,7 @@
 use std::fs;
 use std::process::Output;
 
-use super::{COMMENT, ForwardError, Forwarding, Pass, first_line, refused, run};
+use super::{COMMENT, ForwardError, Forwarding, Pass, printed, refused, run};
 use crate::nfnetlink::generation;
 
 /// An IP version: its rules are another filter's.
@@ -116,10 +116,7 @@ impl Filter {
             if self.run(&["-C", chain], &rule)?.status.success() {
                 continue;
             }
-            let inserted = self.run(&["-I", chain], &rule)?;
-            if !inserted.status.success() {
-                return Err(refused(&self.tool, &first_line(&inserted.stderr)));
-            }
+            self.run_checked(&["-I", chain], &rule)?;
             found = Forwarding::NowAccepted;
         }
         Ok(found)
@@ -154,12 +151,13 @@ impl Filter {
 
     /// The rules of a chain as the tool would be told them, its policy first.
     fn list(&self, chain: &str) -> Result<Vec<String>, ForwardError> {
-        let listed = self.run(&["-S", chain], &[])?;
-        if !listed.status.success() {
-            return Err(refused(&self.tool, &first_line(&listed.stderr)));
-        }
-        let text = String::from_utf8_lossy(&listed.stdout);
-        Ok(text.lines().map(str::to_owned).collect())
+        let listed = self.run_checked(&["-S", chain], &[])?;
+        Ok(listed.lines().map(str::to_owned).collect())
+    }
+
+    /// What the tool printed, if it succeeded.
+    fn run_checked(&self, action: &[&str], rule: &[String]) -> Result<String, ForwardError> {
+        printed(&self.tool, &self.run(action, rule)?)
     }
 
     fn run(&self, action: &[&str], rule: &[String]) -> Result<Output, ForwardError> {

@@ -155,7 +155,10 @@ pub async fn remove() -> Result<(), GuardError> {
 async fn keep(port: u16, mut orders: watch::Receiver<Order>, found: watch::Sender<Found>) {
     // Before the rules, so that whatever becomes of them counts as a change.
     let mut changes = Changes::watch();
-    let mut rules = Rules::new(port);
+    let mut rules = Rules {
+        port,
+        ..Rules::default()
+    };
     let mut order = Order::default();
     loop {
         let done = tokio::select! {
@@ -178,9 +181,8 @@ async fn keep(port: u16, mut orders: watch::Receiver<Order>, found: watch::Sende
             }
         };
         let trouble = done.err();
-        if let Some(error) = trouble
-            .as_ref()
-            .filter(|_| trouble != found.borrow().trouble)
+        if let Some(error) = &trouble
+            && trouble != found.borrow().trouble
         {
             warn!("{error}");
         }
@@ -193,7 +195,7 @@ async fn keep(port: u16, mut orders: watch::Receiver<Order>, found: watch::Sende
 }
 
 /// The rules, as this host can have them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Rules {
     port: u16,
     /// Whether the kernel can tell by which way answers would go, once that was tried.
@@ -205,15 +207,6 @@ struct Rules {
 }
 
 impl Rules {
-    fn new(port: u16) -> Self {
-        Self {
-            port,
-            by_way: None,
-            written: false,
-            unseen: false,
-        }
-    }
-
     async fn write(&mut self, admitted: &BTreeSet<Ipv4Addr>) -> Result<(), GuardError> {
         let by_way = self.by_way.unwrap_or(true);
         let mut written = nft::apply_in_background(script(self.port, admitted, by_way)).await;
