@@ -2,10 +2,8 @@
 //!
 //! What comes too fast waits in a queue instead of being lost, so that TCP finds its rate.
 
-use futures_util::StreamExt;
 use rtnetlink::packet_core::{
-    DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_ECHO, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage,
-    NetlinkPayload, Nla, NlasIterator,
+    DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_ECHO, NLM_F_REPLACE, Nla, NlasIterator,
 };
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::tc::{TcAttribute, TcHandle, TcMessage, TcOption};
@@ -19,47 +17,39 @@ impl Netlink {
     /// # Errors
     /// There is no such link, or the kernel has no token bucket filter.
     pub(crate) async fn limit(&self, name: &str, bits: u64) -> Result<(), NetlinkError> {
-        let mut message = TcMessage::default();
-        message.header.index = i32::try_from(self.link_index(name).await?).unwrap_or_default();
-        message.header.parent = TcHandle::ROOT;
+        let mut message = self.root_queue(name).await?;
         let options = options(bits / 8);
         message.attributes = vec![
             TcAttribute::Kind("tbf".to_owned()),
             TcAttribute::Options(options.into_iter().map(TcOption::Other).collect()),
         ];
-        let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewQueueDiscipline(message));
-        request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
+        let message = RouteNetlinkMessage::NewQueueDiscipline(message);
+        let request = self.request(message, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE);
         let action =
             || format!("limit the rate of {name} (is the kernel module sch_tbf available?)");
-        let mut answers = self.handle().clone().request(request).to(action)?;
-        while let Some(answer) = answers.next().await {
-            if let NetlinkPayload::Error(error) = answer.payload {
-                Err::<(), _>(rtnetlink::Error::NetlinkError(error)).to(action)?;
-            }
-        }
-        Ok(())
+        request.await.to(action).map(drop)
     }
-}
 
-impl Netlink {
     /// How many bits a second may leave by a link; none if nobody limited that.
     pub(crate) async fn rate(&self, name: &str) -> Result<Option<u64>, NetlinkError> {
+        let message = RouteNetlinkMessage::GetQueueDiscipline(self.root_queue(name).await?);
+        // Without `NLM_F_ECHO` the answer goes to everybody but us.
+        match self.request(message, NLM_F_ACK | NLM_F_ECHO).await {
+            Ok(Some(RouteNetlinkMessage::NewQueueDiscipline(found))) => {
+                Ok(rate_of(&found).map(|bytes| bytes * 8))
+            }
+            // The kernel reports nothing about a link without a queue of its own.
+            Ok(_) | Err(rtnetlink::Error::NetlinkError(_)) => Ok(None),
+            Err(error) => Err(error).to(|| format!("ask for the rate of {name}")),
+        }
+    }
+
+    /// A message about the root queue of a link.
+    async fn root_queue(&self, name: &str) -> Result<TcMessage, NetlinkError> {
         let mut message = TcMessage::default();
         message.header.index = i32::try_from(self.link_index(name).await?).unwrap_or_default();
         message.header.parent = TcHandle::ROOT;
-        let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetQueueDiscipline(message));
-        // Without the last one the answer goes to everybody but us.
-        request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_ECHO;
-        let action = || format!("ask for the rate of {name}");
-        let mut answers = self.handle().clone().request(request).to(action)?;
-        let answer = answers.next().await.map(|answer| answer.payload);
-        // Of a link without a queue of its own nothing is told.
-        let Some(NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewQueueDiscipline(found))) =
-            answer
-        else {
-            return Ok(None);
-        };
-        Ok(rate_of(&found).map(|bytes| bytes * 8))
+        Ok(message)
     }
 }
 

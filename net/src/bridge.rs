@@ -23,8 +23,8 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 
 use rtnetlink::packet_route::link::{
-    BridgePortState, BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData,
-    LinkFlags, LinkInfo, LinkMessage,
+    BridgePortState, BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, LinkFlags,
+    LinkInfo, LinkMessage,
 };
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder};
 use thiserror::Error;
@@ -32,7 +32,10 @@ use tracing::debug;
 use weft_wire::MacAddr;
 
 use crate::forward::routers;
-use crate::links::{has_no_own_addresses, info_of, is_kind, mac_of, master_of, mtu_of};
+use crate::links::{
+    has_no_own_addresses, has_port_option, info_of, is_kind, mac_of, master_of, mtu_of,
+    port_options,
+};
 use crate::netlink::{NetlinkResultExt, attribute};
 use crate::{Netlink, NetlinkError};
 
@@ -142,15 +145,11 @@ pub(crate) fn is_container_port(link: &LinkMessage, bridge: u32, mtu: u32) -> bo
 
 /// Whether a bridge sends frames that came from this port back to it, too.
 pub(crate) fn reflects(port: &LinkMessage) -> bool {
-    let options =
-        attribute!(info_of(port), LinkInfo::PortData(InfoPortData::BridgePort(options)) => options);
-    options.is_some_and(|options| options.contains(&InfoBridgePort::HairpinMode(true)))
+    has_port_option(port, &InfoBridgePort::HairpinMode(true))
 }
 
 /// Whether a link is a port of this bridge that takes and gets all frames; one that does not learn is isolated.
 pub(crate) fn is_port(link: &LinkMessage, bridge: u32, learns: bool) -> bool {
-    let options =
-        attribute!(info_of(link), LinkInfo::PortData(InfoPortData::BridgePort(options)) => options);
     let has_carrier = link.header.flags.contains(LinkFlags::LowerUp);
     let wrong = [
         InfoBridgePort::Learning(!learns),
@@ -166,7 +165,7 @@ pub(crate) fn is_port(link: &LinkMessage, bridge: u32, learns: bool) -> bool {
         !(has_any(&wrong) || has_carrier && has_any(&shut))
     };
     link.header.flags.contains(LinkFlags::Up)
-        && options.is_some_and(is_set)
+        && port_options(link).is_some_and(is_set)
         && master_of(link) == Some(bridge)
 }
 

@@ -11,9 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::StreamExt;
 use nix::errno::Errno;
-use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::neighbour::{
     NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
@@ -110,30 +108,21 @@ pub async fn fdb_find(
 ) -> Result<Option<Known>, NetlinkError> {
     let index = netlink.link_index(bridge).await?;
     let entry = entry(index, mac, NeighbourFlags::Own);
-    let mut message = NetlinkMessage::from(RouteNetlinkMessage::GetNeighbour(entry));
-    message.header.flags = NLM_F_REQUEST;
+    let request = netlink.request(RouteNetlinkMessage::GetNeighbour(entry), 0);
     let action = || format!("ask {bridge} for {mac}");
-    let mut answers = netlink.handle().clone().request(message).to(action)?;
-    while let Some(answer) = answers.next().await {
-        if let NetlinkPayload::Error(error) = answer.payload {
-            let refused = Err::<(), _>(rtnetlink::Error::NetlinkError(error));
-            return refused.to_unless(Errno::ENOENT, action).map(|()| None);
-        }
-        let NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewNeighbour(entry)) = answer.payload
-        else {
-            continue;
-        };
-        let (state, port) = (entry.header.state, entry.header.ifindex);
-        let known = if is_told(&entry) || state == NeighbourState::Permanent {
-            Known::Told
-        } else if state == STATIC {
-            Known::Kept(port)
-        } else {
-            Known::Learned(port)
-        };
-        return Ok(Some(known));
-    }
-    Ok(None)
+    let answer = request.await.to_unless(Errno::ENOENT, action)?;
+    let Some(RouteNetlinkMessage::NewNeighbour(entry)) = answer else {
+        return Ok(None);
+    };
+    let (state, port) = (entry.header.state, entry.header.ifindex);
+    let known = if is_told(&entry) || state == NeighbourState::Permanent {
+        Known::Told
+    } else if state == STATIC {
+        Known::Kept(port)
+    } else {
+        Known::Learned(port)
+    };
+    Ok(Some(known))
 }
 
 /// Whether [`fdb_find`] failed because the kernel cannot be asked for one MAC (before Linux 5.0).

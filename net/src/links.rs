@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::TryStreamExt;
 use nix::errno::Errno;
-use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::{
     AfSpecInet, AfSpecInet6, AfSpecUnspec, BridgePortState, In6AddrGenMode, InetDevConf,
@@ -130,9 +129,7 @@ impl Netlink {
     /// The names of all ports of a bridge.
     pub async fn list_ports(&self, bridge: &str) -> Result<BTreeSet<String>, NetlinkError> {
         let bridge = self.link_index(bridge).await?;
-        let links = self.all_links().await?;
-        let ports = links.iter().filter(|link| master_of(link) == Some(bridge));
-        Ok(ports.map(|link| name_of(link).to_owned()).collect())
+        self.names_of(|link| master_of(link) == Some(bridge)).await
     }
 
     /// Gives a link another name. Before Linux 6.2 one that is up goes down for a moment.
@@ -216,14 +213,9 @@ impl Netlink {
 
     /// The names of all links whose notes begin like this.
     pub async fn list_noted(&self, prefix: &str) -> Result<Vec<String>, NetlinkError> {
-        let links = self.all_links().await?;
-        let noted =
-            |link: &&LinkMessage| note_at(link).is_some_and(|note| note.starts_with(prefix));
-        Ok(links
-            .iter()
-            .filter(noted)
-            .map(|link| name_of(link).to_owned())
-            .collect())
+        let is_noted =
+            |link: &LinkMessage| note_at(link).is_some_and(|note| note.starts_with(prefix));
+        self.names_of(is_noted).await
     }
 
     /// The notes at all links whose names begin like this.
@@ -283,14 +275,19 @@ impl Netlink {
 
     /// The names of all links that begin like this, in order.
     pub async fn list_links(&self, prefix: &str) -> Result<Vec<String>, NetlinkError> {
-        let links = self.all_links().await?;
-        let names = links
-            .iter()
-            .map(name_of)
-            .filter(|name| name.starts_with(prefix));
-        let mut names: Vec<String> = names.map(str::to_owned).collect();
+        let has_prefix = |link: &LinkMessage| name_of(link).starts_with(prefix);
+        let mut names: Vec<String> = self.names_of(has_prefix).await?;
         names.sort_unstable();
         Ok(names)
+    }
+
+    /// The names of the links that are `wanted`.
+    async fn names_of<C: FromIterator<String>>(
+        &self,
+        wanted: impl Fn(&LinkMessage) -> bool,
+    ) -> Result<C, NetlinkError> {
+        let links = self.all_links().await?.into_iter().filter(wanted);
+        Ok(links.map(|link| name_of(&link).to_owned()).collect())
     }
 
     /// The number by which links of this namespace speak of another one, if they do.
@@ -298,31 +295,14 @@ impl Netlink {
         let mut question = NsidMessage::default();
         let fd = NsidAttribute::Fd(ns.as_fd().as_raw_fd().cast_unsigned());
         question.attributes.push(fd);
-        let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetNsId(question));
-        request.header.flags = NLM_F_REQUEST;
+        let request = self.request(RouteNetlinkMessage::GetNsId(question), 0);
         let action = || "ask for the number of a network namespace".to_owned();
-        let mut answers = self.handle().clone().request(request).to(action)?;
-        while let Some(answer) = answers.next().await {
-            match answer.payload {
-                NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewNsId(answer)) => {
-                    let id = attribute!(answer.attributes, NsidAttribute::Id(id) => *id);
-                    // -1 if it has none.
-                    return Ok(id.filter(|id| *id >= 0));
-                }
-                NetlinkPayload::Error(message) => {
-                    return Err(NetlinkError::new(
-                        action(),
-                        rtnetlink::Error::NetlinkError(message),
-                    ));
-                }
-                NetlinkPayload::InnerMessage(_)
-                | NetlinkPayload::Done(_)
-                | NetlinkPayload::Noop
-                | NetlinkPayload::Overrun(_)
-                | _ => {}
-            }
-        }
-        Ok(None)
+        let Some(RouteNetlinkMessage::NewNsId(answer)) = request.await.to(action)? else {
+            return Ok(None);
+        };
+        let id = attribute!(answer.attributes, NsidAttribute::Id(id) => *id);
+        // -1 if it has none.
+        Ok(id.filter(|id| *id >= 0))
     }
 
     pub(crate) async fn all_links(&self) -> Result<Vec<LinkMessage>, NetlinkError> {
@@ -337,15 +317,8 @@ impl Netlink {
 
     pub(crate) async fn find_link(&self, name: &str) -> Result<Option<LinkMessage>, NetlinkError> {
         let request = self.handle().link().get().match_name(checked(name)?);
-        match request
-            .execute()
-            .try_next()
-            .await
-            .to(|| format!("look for the link {name}"))
-        {
-            Err(error) if error.errno() == Some(Errno::ENODEV) => Ok(None),
-            other => other,
-        }
+        let found = request.execute().try_next().await;
+        found.to_unless(Errno::ENODEV, || format!("look for the link {name}"))
     }
 
     /// Makes a [`change`] of an existing link.
@@ -453,22 +426,25 @@ pub(crate) fn is_kind(link: &LinkMessage, kind: &InfoKind) -> bool {
 /// Waits until the bridge forwards what comes in by a port: the kernel says so to itself a moment
 /// after the port is up. After a quarter of a second it is no matter of moments, so we go on.
 pub(crate) async fn wait_until_forwarding(netlink: &Netlink, port: &str) {
+    let forwarding = InfoBridgePort::State(BridgePortState::Forwarding);
     for _ in 0..125 {
         match netlink.link(port).await {
-            Ok(link) if is_forwarding(&link) => return,
-            Ok(_) => tokio::time::sleep(Duration::from_millis(2)).await,
-            Err(_) => return,
+            Ok(link) if !has_port_option(&link, &forwarding) => {
+                tokio::time::sleep(Duration::from_millis(2)).await
+            }
+            Ok(_) | Err(_) => return,
         }
     }
 }
 
-fn is_forwarding(link: &LinkMessage) -> bool {
-    info_of(link).iter().any(|info| {
-        let LinkInfo::PortData(InfoPortData::BridgePort(options)) = info else {
-            return false;
-        };
-        options.contains(&InfoBridgePort::State(BridgePortState::Forwarding))
-    })
+/// The settings of a link as a bridge port; none if it is not one.
+pub(crate) fn port_options(link: &LinkMessage) -> Option<&Vec<InfoBridgePort>> {
+    attribute!(info_of(link), LinkInfo::PortData(InfoPortData::BridgePort(options)) => options)
+}
+
+/// Whether a link is a bridge port with this setting.
+pub(crate) fn has_port_option(link: &LinkMessage, option: &InfoBridgePort) -> bool {
+    port_options(link).is_some_and(|options| options.contains(option))
 }
 
 /// `IFNAMSIZ` in linux/if.h, less the final zero.

@@ -7,8 +7,10 @@
 use std::io;
 use std::sync::Arc;
 
-use futures_util::{TryStream, TryStreamExt};
+use futures_util::{StreamExt, TryStream, TryStreamExt};
 use nix::errno::Errno;
+use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_route::RouteNetlinkMessage;
 use thiserror::Error;
 use tokio::sync::Mutex;
 
@@ -74,6 +76,26 @@ impl Netlink {
         let _turn = self.dumping.lock().await;
         request(&self.handle).try_collect().await
     }
+
+    /// Sends a request that `rtnetlink` has no builder for. Returns the kernel's first answer, or none if it only
+    /// acknowledges the request.
+    pub(crate) async fn request(
+        &self,
+        message: RouteNetlinkMessage,
+        flags: u16,
+    ) -> Result<Option<RouteNetlinkMessage>, rtnetlink::Error> {
+        let mut request = NetlinkMessage::from(message);
+        request.header.flags = NLM_F_REQUEST | flags;
+        let mut answers = self.handle.clone().request(request)?;
+        while let Some(answer) = answers.next().await {
+            if let NetlinkPayload::InnerMessage(message) = answer.payload {
+                return Ok(Some(message));
+            } else if let NetlinkPayload::Error(error) = answer.payload {
+                return Err(rtnetlink::Error::NetlinkError(error));
+            }
+        }
+        Ok(None)
+    }
 }
 
 impl NetlinkError {
@@ -85,14 +107,6 @@ impl NetlinkError {
             Self::Open(_) | Self::BadName(_) | Self::Answer { .. } => None,
         }
     }
-
-    /// From what the kernel said to an action ("add the link weft").
-    pub(crate) fn new(action: String, source: rtnetlink::Error) -> Self {
-        match errno(&source) {
-            Some(errno) => Self::Refused { action, errno },
-            None => Self::Answer { action, source },
-        }
-    }
 }
 
 /// Adds the attempted action to kernel errors, and treats some errors as success.
@@ -100,19 +114,27 @@ pub(crate) trait NetlinkResultExt<T> {
     /// Adds the action to an error.
     fn to(self, action: impl FnOnce() -> String) -> Result<T, NetlinkError>;
 
-    /// The same, but the error `fine` counts as success.
-    fn to_unless(self, fine: Errno, action: impl FnOnce() -> String) -> Result<(), NetlinkError>;
+    /// The same, but the error `fine` counts as success, with an empty answer.
+    fn to_unless(self, fine: Errno, action: impl FnOnce() -> String) -> Result<T, NetlinkError>
+    where
+        T: Default;
 }
 
 impl<T> NetlinkResultExt<T> for Result<T, rtnetlink::Error> {
     fn to(self, action: impl FnOnce() -> String) -> Result<T, NetlinkError> {
-        self.map_err(|source| NetlinkError::new(action(), source))
+        self.map_err(|source| match (errno(&source), action()) {
+            (Some(errno), action) => NetlinkError::Refused { action, errno },
+            (None, action) => NetlinkError::Answer { action, source },
+        })
     }
 
-    fn to_unless(self, fine: Errno, action: impl FnOnce() -> String) -> Result<(), NetlinkError> {
+    fn to_unless(self, fine: Errno, action: impl FnOnce() -> String) -> Result<T, NetlinkError>
+    where
+        T: Default,
+    {
         match self {
-            Err(error) if errno(&error) == Some(fine) => Ok(()),
-            other => other.to(action).map(drop),
+            Err(error) if errno(&error) == Some(fine) => Ok(T::default()),
+            other => other.to(action),
         }
     }
 }
