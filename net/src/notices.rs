@@ -13,9 +13,10 @@ use nix::sys::socket::{
 };
 use tokio::io::unix::AsyncFd;
 
-/// A socket that is told of changes in this network namespace.
-#[derive(Debug)]
-pub(crate) struct Notices(AsyncFd<OwnedFd>);
+/// A socket that is told of changes in this network namespace. The default has no socket and never reports a change,
+/// for kernels that refuse one.
+#[derive(Debug, Default)]
+pub(crate) struct Notices(Option<AsyncFd<OwnedFd>>);
 
 impl Notices {
     /// Listens to some groups of a netlink protocol, each a bit.
@@ -25,18 +26,19 @@ impl Notices {
         bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
         // SAFETY: an owned descriptor is open, and the same one, until it is dropped.
         let registered = unsafe { AsyncFd::register(socket) };
-        Ok(Self(registered?))
+        Ok(Self(Some(registered?)))
     }
 
     /// Forgets what was told so far.
     pub(crate) fn drain(&self) {
+        let Some(socket) = &self.0 else { return };
         // Else the next wait would end at once.
-        if let Some(Ok(mut ready)) = self.0.readable().now_or_never() {
+        if let Some(Ok(mut ready)) = socket.readable().now_or_never() {
             ready.clear_ready();
         }
         let mut bytes = [0; 4096];
         loop {
-            match recv(self.0.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
+            match recv(socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
                 // ENOBUFS says that messages were lost, after which there may be more.
                 Ok(_) | Err(nix::errno::Errno::ENOBUFS | nix::errno::Errno::EINTR) => {}
                 Err(_) => return,
@@ -46,16 +48,11 @@ impl Notices {
 
     /// Waits until something is told.
     pub(crate) async fn next(&self) {
-        if let Ok(mut ready) = self.0.readable().await {
+        let Some(socket) = &self.0 else {
+            return std::future::pending().await;
+        };
+        if let Ok(mut ready) = socket.readable().await {
             ready.clear_ready();
         }
-    }
-}
-
-/// Waits until something is told; for ever where nothing can be.
-pub(crate) async fn next(notices: Option<&Notices>) {
-    match notices {
-        Some(notices) => notices.next().await,
-        None => std::future::pending().await,
     }
 }

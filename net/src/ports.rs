@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tracing::debug;
 
 use crate::Netlink;
-use crate::notices::{self, Notices};
+use crate::notices::Notices;
 
 /// Looks at the links whose names have a prefix whenever links come or go.
 #[derive(Debug)]
@@ -77,25 +77,19 @@ async fn look(
     mut kept: watch::Receiver<BTreeSet<String>>,
     state: Arc<Mutex<State>>,
 ) {
-    let notices = match Notices::listen(SockProtocol::NetlinkRoute, LINKS) {
-        Ok(notices) => Some(notices),
-        Err(error) => {
-            debug!(%error, "containers that end are noticed late");
-            None
-        }
-    };
+    let notices = Notices::listen(SockProtocol::NetlinkRoute, LINKS)
+        .inspect_err(|error| debug!(%error, "containers that end are noticed late"))
+        .unwrap_or_default();
     loop {
         tokio::select! {
-            () = notices::next(notices.as_ref()) => {}
+            () = notices.next() => {}
             Ok(()) = kept.changed() => {}
             // Notices can be lost.
             () = sleep(CHECK_INTERVAL) => {}
         }
         // Some replace a link by one of the same name.
         sleep(SETTLE_DELAY).await;
-        if let Some(notices) = &notices {
-            notices.drain();
-        }
+        notices.drain();
         kept.mark_unchanged();
         while !note_links(&netlink, prefix, &kept, &state).await {}
     }

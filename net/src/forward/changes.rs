@@ -16,13 +16,13 @@ use tracing::debug;
 
 use super::ipv4;
 use super::xtables::{FAMILIES, Family};
-use crate::notices::{self, Notices};
+use crate::notices::Notices;
 
 /// What others do to the packet filter of this network namespace.
 #[derive(Debug)]
 pub(crate) struct Changes {
-    /// None where the kernel has no nftables.
-    told: Option<Notices>,
+    /// Silent where the kernel has no nftables.
+    told: Notices,
     noted: Fingerprint,
 }
 
@@ -38,16 +38,14 @@ impl Changes {
             debug!(%error, "changes of nftables are detected late");
         });
         Self {
-            told: told.ok(),
+            told: told.unwrap_or_default(),
             noted: Fingerprint::default(),
         }
     }
 
     /// Notes the present state, against which changes are detected from now on.
     pub(crate) fn note(&mut self) {
-        if let Some(told) = &self.told {
-            told.drain();
-        }
+        self.told.drain();
         self.noted = fingerprint();
     }
 
@@ -55,7 +53,7 @@ impl Changes {
     pub(crate) async fn next(&mut self) {
         loop {
             tokio::select! {
-                () = notices::next(self.told.as_ref()) => return,
+                () = self.told.next() => return,
                 () = sleep(POLL_INTERVAL) => {}
             }
             if fingerprint() != self.noted {

@@ -97,8 +97,8 @@ pub(super) struct Containers {
     /// The ports that the router counts on.
     bound: watch::Receiver<BTreeSet<String>>,
     /// The ports that are there, or will be again.
-    kept: watch::Sender<BTreeSet<String>>,
-    trouble: watch::Sender<Vec<String>>,
+    pub(super) kept: watch::Sender<BTreeSet<String>>,
+    pub(super) trouble: watch::Sender<Vec<String>>,
     known: BTreeMap<String, Known>,
     repair_backoff: RepairBackoff,
 }
@@ -108,23 +108,16 @@ impl Containers {
         netlink: Netlink,
         ports: watch::Receiver<Ports>,
         bound: watch::Receiver<BTreeSet<String>>,
-    ) -> (
-        Self,
-        watch::Receiver<BTreeSet<String>>,
-        watch::Receiver<Vec<String>>,
-    ) {
-        let (kept, keeps) = watch::channel(BTreeSet::new());
-        let (trouble, told) = watch::channel(Vec::new());
-        let containers = Self {
+    ) -> Self {
+        Self {
             netlink,
             ports,
             bound,
-            kept,
-            trouble,
+            kept: watch::Sender::default(),
+            trouble: watch::Sender::default(),
             known: BTreeMap::new(),
             repair_backoff: RepairBackoff::default(),
-        };
-        (containers, keeps, told)
+        }
     }
 
     pub(super) async fn run(mut self) {
@@ -166,12 +159,10 @@ impl Containers {
             known.port = port.clone();
             known.missing = None;
         }
-        for (_, known) in self
-            .known
-            .iter_mut()
-            .filter(|(name, _)| !ports.contains_key(*name))
-        {
-            known.missing.get_or_insert(now);
+        for (name, known) in &mut self.known {
+            if !ports.contains_key(name) {
+                known.missing.get_or_insert(now);
+            }
         }
     }
 
@@ -288,11 +279,7 @@ impl Containers {
         match Self::attach(&ns, &spec).await {
             Ok(true) => info!(container = note, "put back: the interface {}", spec.ifname),
             Ok(false) => return false,
-            Err(error) => {
-                if let Some(known) = self.known.get_mut(name) {
-                    known.lacks(&error.to_string());
-                }
-            }
+            Err(error) => known.lacks(&error.to_string()),
         }
         true
     }

@@ -45,12 +45,8 @@ pub(super) enum Fault {
     End { end: String, bridge: String },
     /// Another bridge is not joined to ours any more.
     Joint { bridge: String, other: String },
-    /// The host does not have an address.
-    Address {
-        bridge: String,
-        addr: IpAddr,
-        prefix: u8,
-    },
+    /// The host does not have this address, with this prefix length, on this bridge.
+    Address(String, IpAddr, u8),
 }
 
 impl fmt::Display for Fault {
@@ -82,11 +78,9 @@ impl fmt::Display for Fault {
             Self::Joint { bridge, other } => {
                 write!(f, "the bridge {other} is not joined to {bridge}")
             }
-            Self::Address {
-                bridge,
-                addr,
-                prefix,
-            } => write!(f, "the exposed address {addr}/{prefix} is not on {bridge}"),
+            Self::Address(bridge, addr, prefix) => {
+                write!(f, "the exposed address {addr}/{prefix} is not on {bridge}")
+            }
         }
     }
 }
@@ -174,11 +168,7 @@ impl HostLinks {
         for (addr, prefix) in &switch.addresses {
             let has = |(at, cidr): &(u32, _)| Some(*at) == index && *cidr == (*addr, *prefix);
             if !self.addresses.iter().any(has) {
-                faults.push(Fault::Address {
-                    bridge: bridge.clone(),
-                    addr: *addr,
-                    prefix: *prefix,
-                });
+                faults.push(Fault::Address(bridge.clone(), *addr, *prefix));
             }
         }
     }

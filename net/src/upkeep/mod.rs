@@ -103,7 +103,8 @@ impl Upkeep {
         let (told, trouble) = watch::channel(Vec::new());
         let (seen, ports) = watch::channel(Ports::new());
         let (bound, counted) = watch::channel(BTreeSet::new());
-        let (containers, kept, inside) = Containers::new(Netlink::new()?, ports, counted);
+        let containers = Containers::new(Netlink::new()?, ports, counted);
+        let (kept, inside) = (containers.kept.subscribe(), containers.trouble.subscribe());
         let reconciler = Reconciler {
             netlink: Netlink::new()?,
             joints,
@@ -166,23 +167,18 @@ struct Reconciler {
 
 impl Reconciler {
     async fn run(mut self) {
-        let notices = Notices::listen(SockProtocol::NetlinkRoute, GROUPS);
-        let notices =
-            notices.inspect_err(|error| debug!(%error, "changes of links are detected late"));
+        let notices = Notices::listen(SockProtocol::NetlinkRoute, GROUPS)
+            .inspect_err(|error| debug!(%error, "changes of links are detected late"))
+            .unwrap_or_default();
         loop {
-            if let Ok(notices) = &notices {
-                // Before the look, so that what changes meanwhile counts as a change.
-                notices.drain();
-            }
+            // Before the look, so that what changes meanwhile counts as a change.
+            notices.drain();
             let trouble = match self.look().await {
                 Ok(trouble) => trouble,
                 Err(error) => vec![format!("this host's links cannot be checked: {error}")],
             };
             send_trouble(&self.trouble, trouble);
-            match &notices {
-                Ok(notices) => drop(timeout(MAX_CHECK_INTERVAL, notices.next()).await),
-                Err(_) => sleep(MAX_CHECK_INTERVAL).await,
-            }
+            let _ = timeout(MAX_CHECK_INTERVAL, notices.next()).await;
             // Who changes one thing often changes many; one look is enough for all.
             sleep(SETTLE_DELAY).await;
         }
@@ -296,11 +292,9 @@ impl Reconciler {
                 open_port(netlink, end).await?;
             }
             Fault::Joint { bridge, other } => bridge_link::plug(netlink, bridge, other).await?,
-            Fault::Address {
-                bridge,
-                addr,
-                prefix,
-            } => add_address(netlink, bridge, *addr, *prefix).await?,
+            Fault::Address(bridge, addr, prefix) => {
+                add_address(netlink, bridge, *addr, *prefix).await?
+            }
         }
         Ok(())
     }
