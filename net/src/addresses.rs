@@ -182,13 +182,8 @@ impl Netlink {
         gateway: Option<IpAddr>,
         name: &str,
     ) -> Result<(), NetlinkError> {
-        let route = Route {
-            subnet,
-            gateway,
-            index: self.link_index(name).await?,
-            table: RouteHeader::RT_TABLE_MAIN.into(),
-        };
-        self.replace_route(route).await
+        let index = self.link_index(name).await?;
+        self.replace_route(Route::new(subnet, gateway, index)).await
     }
 
     pub(crate) async fn replace_route(&self, route: Route) -> Result<(), NetlinkError> {
@@ -246,12 +241,7 @@ impl Netlink {
         addr: IpAddr,
         prefix: u8,
     ) -> Result<bool, NetlinkError> {
-        let route = Route {
-            subnet: (addr, prefix),
-            gateway: None,
-            index: self.link_index(name).await?,
-            table: RouteHeader::RT_TABLE_MAIN.into(),
-        };
+        let route = Route::new((addr, prefix), None, self.link_index(name).await?);
         let mut message = route.message();
         message.header.protocol = RouteProtocol::Kernel;
         message.attributes.push(match addr {
@@ -261,10 +251,8 @@ impl Netlink {
             IpAddr::V6(_) => RouteAttribute::Priority(IPV6_SUBNET_METRIC),
         });
         let added = self.handle().route().add(message).execute().await;
-        match added.to(|| format!("add the route {route}")) {
-            Err(error) if error.errno() == Some(Errno::EEXIST) => Ok(false),
-            added => added.map(|()| true),
-        }
+        let added = added.map(|()| true);
+        added.to_unless(Errno::EEXIST, || format!("add the route {route}"))
     }
 
     /// All routes of a family, of every table.
@@ -344,7 +332,20 @@ pub(crate) struct Route {
     pub(crate) table: u32,
 }
 
+/// The main routing table.
+pub(crate) const MAIN: u32 = RouteHeader::RT_TABLE_MAIN as u32;
+
 impl Route {
+    /// A route in the main table.
+    pub(crate) fn new(subnet: (IpAddr, u8), gateway: Option<IpAddr>, index: u32) -> Self {
+        Self {
+            subnet,
+            gateway,
+            index,
+            table: MAIN,
+        }
+    }
+
     fn message(&self) -> RouteMessage {
         let (addr, prefix) = self.subnet;
         let mut message = match addr {
@@ -384,18 +385,6 @@ fn is_given((addr, _): &(IpAddr, u8)) -> bool {
     match addr {
         IpAddr::V4(_) => true,
         IpAddr::V6(addr) => !addr.is_unicast_link_local(),
-    }
-}
-
-/// The subnet a route leads to; `None` for IPv6.
-pub(crate) fn subnet_of(route: &RouteMessage) -> Option<(Ipv4Addr, u8)> {
-    let prefix = route.header.destination_prefix_length;
-    let addr = attribute!(route.attributes, RouteAttribute::Destination(RouteAddress::Inet(addr)) => *addr);
-    // A default route says no destination.
-    match (addr, prefix) {
-        (Some(addr), prefix) => Some((addr, prefix)),
-        (None, 0) => Some((Ipv4Addr::UNSPECIFIED, 0)),
-        (None, _) => None,
     }
 }
 
@@ -475,8 +464,8 @@ mod tests {
             let routes = netlink.list_routes(254).await.unwrap();
             assert_eq!(routes.len(), 1);
             assert_eq!(
-                subnet_of(&routes[0]),
-                Some((Ipv4Addr::new(10, 40, 0, 0), 16))
+                destination_of(&routes[0]),
+                (IpAddr::from([10, 40, 0, 0]), 16)
             );
             assert_eq!(
                 link_of(&routes[0]),

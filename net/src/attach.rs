@@ -25,7 +25,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkMessage};
-use rtnetlink::packet_route::route::RouteHeader;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 use tokio::sync::Mutex;
 use tracing::warn;
@@ -106,11 +105,8 @@ pub struct InterfaceView {
 /// # Errors
 /// [`AttachError`] says what to do; an interface that was not there before is gone again.
 pub async fn attach(ns: &NetNs, spec: &AttachSpec) -> Result<Attached, AttachError> {
-    let (container, own) = (
-        ns.try_clone()
-            .map_err(|source| EnterError::Enter { source })?,
-        own_namespace(ns)?,
-    );
+    let container = ns.try_clone().map_err(EnterError::Enter)?;
+    let own = own_namespace(ns)?;
     let spec = spec.clone();
     let waiting = Arc::new(());
     let waited_for = Arc::downgrade(&waiting);
@@ -205,7 +201,7 @@ pub async fn inspect(ns: &NetNs, ifname_prefix: &str) -> Result<Vec<InterfaceVie
 
 /// Our own namespace, if that of the container is another one.
 fn own_namespace(container: &NetNs) -> Result<NetNs, AttachError> {
-    let own = NetNs::current().map_err(|source| EnterError::Enter { source })?;
+    let own = NetNs::current().map_err(EnterError::Enter)?;
     if container.is_same(&own) {
         return Err(AttachError::HostNetwork);
     }
@@ -286,11 +282,7 @@ impl Attempt {
     /// The host's end of an interface that is there already. One whose bridge went away, by a reset
     /// say, is plugged into ours.
     async fn adopt(&self, link: &LinkMessage, bridge: u32) -> Result<String, AttachError> {
-        let AttachSpec {
-            bridge: bridge_name,
-            ifname,
-            ..
-        } = &self.spec;
+        let (bridge_name, ifname) = (&self.spec.bridge, &self.spec.ifname);
         let foreign = || AttachError::Foreign {
             ifname: ifname.clone(),
             bridge: bridge_name.clone(),
@@ -319,28 +311,22 @@ impl Attempt {
 
     /// Makes both ends, each where it belongs, in one step of the kernel.
     async fn plug_in(&self, bridge: u32) -> Result<(), AttachError> {
-        let AttachSpec {
-            host_ifname,
-            ifname,
-            mtu,
-            trains,
-            ..
-        } = &self.spec;
+        let (host_ifname, ifname) = (&self.spec.host_ifname, &self.spec.ifname);
         if self.ends.host.exists(host_ifname).await? {
             return Err(AttachError::HostNameTaken(host_ifname.clone()));
         }
         let mut inside = LinkMessageBuilder::<LinkUnspec>::new()
             .name(checked(ifname)?)
             .address(self.spec.mac.to_bytes().to_vec())
-            .mtu(*mtu)
+            .mtu(self.spec.mtu)
             .setns_by_fd(self.container.as_fd().as_raw_fd());
-        if *trains {
-            let most = LinkAttribute::GsoMaxSegs(train_len(*mtu));
+        if self.spec.trains {
+            let most = LinkAttribute::GsoMaxSegs(train_len(self.spec.mtu));
             inside = inside.append_extra_attribute(most);
         }
         let pair = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
             .name(checked(host_ifname)?)
-            .mtu(*mtu)
+            .mtu(self.spec.mtu)
             .controller(bridge)
             .append_extra_attribute(LinkAttribute::Group(group_of(&self.spec.bridge)))
             .set_info_data(InfoData::Veth(InfoVeth::Peer(inside.build())))
@@ -358,48 +344,43 @@ impl Attempt {
 
     /// Everything that a second attach may change, too.
     async fn configure(&self, host_ifname: String) -> Result<Attached, AttachError> {
-        let AttachSpec {
-            ifname, addresses, ..
-        } = &self.spec;
-        if addresses.iter().any(|(addr, _)| addr.is_ipv6()) {
+        let Ends { host, there, .. } = &self.ends;
+        let (spec, ifname) = (&self.spec, &self.spec.ifname);
+        if spec.addresses.iter().any(|(addr, _)| addr.is_ipv6()) {
             switch_ipv6_on(ifname)?;
         }
-        for (addr, prefix) in addresses {
-            self.ends.there.add_address(ifname, *addr, *prefix).await?;
+        for (addr, prefix) in &spec.addresses {
+            there.add_address(ifname, *addr, *prefix).await?;
         }
-        if let Some(bits) = self.spec.bandwidth {
-            self.ends.host.limit(&host_ifname, bits).await?;
-            self.ends.there.limit(ifname, bits).await?;
+        if let Some(bits) = spec.bandwidth {
+            host.limit(&host_ifname, bits).await?;
+            there.limit(ifname, bits).await?;
         }
-        self.ends.there.set_up(ifname).await?;
-        let link = self.ends.there.link(ifname).await?;
-        if mtu_of(&link).is_some_and(|mtu| mtu > self.spec.mtu) {
-            self.ends.there.set_mtu(ifname, self.spec.mtu).await?;
+        there.set_up(ifname).await?;
+        let link = there.link(ifname).await?;
+        if mtu_of(&link).is_some_and(|mtu| mtu > spec.mtu) {
+            there.set_mtu(ifname, spec.mtu).await?;
         }
         let mac = mac_of(&link).ok_or_else(|| AttachError::NoMac(ifname.clone()))?;
         self.add_routes(link.header.index).await?;
-        self.ends
-            .host
-            .set_note(&host_ifname, &self.spec.note)
-            .await?;
-        if self.spec.reflect {
-            self.ends.host.reflect(&host_ifname).await?;
+        host.set_note(&host_ifname, &spec.note).await?;
+        if spec.reflect {
+            host.reflect(&host_ifname).await?;
         }
-        record::add(&self.ends.there, mac, &self.spec).await?;
-        wait_until_forwarding(&self.ends.host, &host_ifname).await;
-        fdb_keep(&self.ends.host, mac, &host_ifname).await?;
-        self.announce(mac).await;
+        record::add(there, mac, spec).await?;
+
+        wait_until_forwarding(host, &host_ifname).await;
+        fdb_keep(host, mac, &host_ifname).await?;
+        // The container is reachable without this, only not at once by those who knew the address before.
+        if let Err(error) = there.announce(ifname, mac).await {
+            warn!(ifname, %error, "the container's addresses were not announced by ARP");
+        }
         Ok(Attached { mac, host_ifname })
     }
 
     async fn add_routes(&self, index: u32) -> Result<(), NetlinkError> {
         let there = &self.ends.there;
-        let route = |subnet, gateway| Route {
-            subnet,
-            gateway,
-            index,
-            table: RouteHeader::RT_TABLE_MAIN.into(),
-        };
+        let route = |subnet, gateway| Route::new(subnet, gateway, index);
         if self.spec.multicast_route {
             let multicast = route((MULTICAST.into(), 4), None);
             there.add_missing_route(multicast).await?;
@@ -411,15 +392,6 @@ impl Attempt {
             there.replace_route(route(*subnet, Some(*gateway))).await?;
         }
         Ok(())
-    }
-
-    /// The container can be reached without it, only not at once by those who knew the address
-    /// before.
-    async fn announce(&self, mac: MacAddr) {
-        let ifname = &self.spec.ifname;
-        if let Err(error) = self.ends.there.announce(ifname, mac).await {
-            warn!(ifname, %error, "the container's addresses were not announced by ARP");
-        }
     }
 }
 

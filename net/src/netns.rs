@@ -48,14 +48,6 @@ impl NetNs {
         Self::open(Path::new(&format!("/proc/{pid}/ns/net")))
     }
 
-    /// The namespace `ip netns` calls by this name.
-    ///
-    /// # Errors
-    /// As [`NetNs::open`].
-    pub fn named(name: &str) -> io::Result<Self> {
-        Self::open(&Path::new("/run/netns").join(name))
-    }
-
     /// The namespace of this thread.
     pub fn current() -> io::Result<Self> {
         Self::open(Path::new("/proc/thread-self/ns/net"))
@@ -82,8 +74,8 @@ impl NetNs {
     }
 
     /// The number the kernel knows it by.
-    pub(crate) fn inode(&self) -> Option<u64> {
-        self.0.metadata().ok().map(|found| found.ino())
+    pub fn inode(&self) -> io::Result<u64> {
+        Ok(self.0.metadata()?.ino())
     }
 
     /// Another handle to the same namespace.
@@ -141,11 +133,8 @@ pub enum EnterError {
     #[error("cannot start a thread for another network namespace: {0}")]
     Thread(#[source] io::Error),
     /// The namespace would not have us.
-    #[error("cannot enter the network namespace: {source}{}", remedy(.source))]
-    Enter {
-        /// How it failed.
-        source: io::Error,
-    },
+    #[error("cannot enter the network namespace: {0}{hint}", hint = remedy(.0))]
+    Enter(#[source] io::Error),
     /// No socket there.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
@@ -192,7 +181,7 @@ fn in_both<T>(ns: &NetNs, f: impl AsyncFnOnce(Netlink, Netlink) -> T) -> Result<
         .map_err(EnterError::Thread)?;
     runtime.block_on(async {
         let here = Netlink::new()?;
-        ns.enter().map_err(|source| EnterError::Enter { source })?;
+        ns.enter().map_err(EnterError::Enter)?;
         let there = Netlink::new()?;
         Ok(f(here, there).await)
     })
@@ -214,7 +203,7 @@ mod tests {
             let error = NetNs::open(Path::new(path)).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidInput, "{path}");
         }
-        let error = NetNs::named("weft-none-such").unwrap_err();
+        let error = NetNs::open(Path::new("/run/netns/weft-none-such")).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
         let error = NetNs::of_pid(u32::MAX).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
-use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteType};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteType};
 use rtnetlink::packet_route::rule::{RuleAttribute, RuleFlags, RuleMessage};
 
-use crate::addresses::{destination_of, is_in, link_of, table_of};
+use crate::addresses::{MAIN, destination_of, is_in, link_of, table_of};
 use crate::links::name_of;
 use crate::netlink::attribute;
 use crate::{Netlink, NetlinkError};
@@ -136,7 +136,6 @@ fn has_gateway(route: &RouteMessage) -> bool {
 const SHORTEST_PREFIX: u8 = 8;
 /// The length of a prefix that has room for one address of either family.
 pub(crate) const ONE_ADDRESS: u8 = 128;
-const MAIN: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 
 #[cfg(test)]
 mod tests {

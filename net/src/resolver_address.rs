@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use tracing::debug;
 
-use crate::addresses::{masked_v4, subnet_of};
+use crate::addresses::{destination_of, masked_v4};
 use crate::bridge::BridgeError;
 use crate::links::mac_of;
 use crate::netlink::{NetlinkResultExt, attribute};
@@ -32,7 +32,7 @@ pub async fn dns_address(
     pools: &[(IpAddr, u8)],
 ) -> Result<(), BridgeError> {
     let subnet = |(first, prefix): &(IpAddr, u8)| match first {
-        IpAddr::V4(first) => Ok((masked_v4(*first, *prefix), *prefix)),
+        IpAddr::V4(first) => Ok((IpAddr::V4(masked_v4(*first, *prefix)), *prefix)),
         IpAddr::V6(_) => Err(BridgeError::PoolFamily { addr, pool: *first }),
     };
     let subnets: Vec<_> = pools.iter().map(subnet).collect::<Result<_, _>>()?;
@@ -42,7 +42,7 @@ pub async fn dns_address(
         netlink.add_address(bridge, addr.into(), 32).await?;
     }
     for route in netlink.list_routes(DNS_TABLE).await? {
-        if !subnet_of(&route).is_some_and(|subnet| subnets.contains(&subnet)) {
+        if !subnets.contains(&destination_of(&route)) {
             netlink.del_route(route).await?;
         }
     }
@@ -207,8 +207,8 @@ mod tests {
             }
             let routes = netlink.list_routes(DNS_TABLE).await.unwrap();
             assert_eq!(
-                subnet_of(&routes[0]),
-                Some((Ipv4Addr::new(10, 99, 0, 0), 16))
+                destination_of(&routes[0]),
+                (IpAddr::from([10, 99, 0, 0]), 16)
             );
             for _ in 0..2 {
                 remove_dns_address(&netlink, "weft", DNS).await.unwrap();
@@ -227,9 +227,8 @@ mod tests {
             for pools in [&[first][..], &[first, second], &[second], &[]] {
                 dns_address(&netlink, &["weft"], DNS, pools).await.unwrap();
                 let routes = netlink.list_routes(DNS_TABLE).await.unwrap();
-                let mut found: Vec<_> = routes.iter().filter_map(subnet_of).collect();
+                let mut found: Vec<_> = routes.iter().map(destination_of).collect();
                 found.sort_unstable();
-                let found: Vec<_> = found.into_iter().map(|(a, p)| (a.into(), p)).collect();
                 assert_eq!(found, pools);
             }
         });

@@ -3,11 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
-use rtnetlink::packet_route::route::{RouteHeader, RouteMessage, RouteType};
+use rtnetlink::packet_route::route::{RouteMessage, RouteType};
 
 use super::record::Record;
 use super::{ALONE, AttachError, Ends, MULTICAST, OURS, own_namespace, switch_ipv6_on, train_len};
-use crate::addresses::{Route, destination_of, link_of, subnet_of, table_of};
+use crate::addresses::{MAIN, Route, destination_of, link_of, table_of};
 use crate::bridge::reflects;
 use crate::fdb::fdb_keep;
 use crate::links::{mac_of, mtu_of, name_of};
@@ -193,12 +193,7 @@ impl Look<'_> {
                     && destination_of(route) == subnet
             };
             if !there.iter().any(leads) {
-                let route = Route {
-                    subnet,
-                    gateway,
-                    index: self.link.header.index,
-                    table: MAIN,
-                };
+                let route = Route::new(subnet, gateway, self.link.header.index);
                 self.there.add_missing_route(route).await?;
                 missed.push(format!("the route {route}"));
             }
@@ -207,8 +202,9 @@ impl Look<'_> {
     }
 }
 
-fn leads(routes: &[RouteMessage], to: (Ipv4Addr, u8)) -> bool {
-    routes.iter().any(|route| subnet_of(route) == Some(to))
+fn leads(routes: &[RouteMessage], (addr, prefix): (Ipv4Addr, u8)) -> bool {
+    let to = (IpAddr::V4(addr), prefix);
+    routes.iter().any(|route| destination_of(route) == to)
 }
 
 /// Whether an interface has all that is in its record.
@@ -239,14 +235,15 @@ async fn recorded(there: &Netlink, link: &LinkMessage) -> Result<Option<Record>,
     }
     let mut routes = there.list_routes(MAIN).await?;
     routes.retain(|route| link_of(route) == Some(link.header.index));
-    let host = |route: &RouteMessage| {
-        subnet_of(route).filter(|(addr, len)| *len == 32 && addr.is_link_local())
+    let resolver = |route: &RouteMessage| match destination_of(route) {
+        (IpAddr::V4(addr), 32) if addr.is_link_local() => Some(addr),
+        _ => None,
     };
     let record = Record {
         mac,
         addresses,
         multicast: leads(&routes, (MULTICAST, 4)),
-        dns: routes.iter().find_map(host).map(|(addr, _)| addr),
+        dns: routes.iter().find_map(resolver),
         mtu: mtu_of(link).unwrap_or_default(),
         ..Record::default()
     };
@@ -260,5 +257,3 @@ fn is_ours(ifname: &str) -> bool {
     let rest = ifname.strip_prefix(OURS);
     rest.is_some_and(|rest| rest.starts_with('-') || rest.bytes().all(|c| c.is_ascii_digit()))
 }
-
-const MAIN: u32 = RouteHeader::RT_TABLE_MAIN as u32;

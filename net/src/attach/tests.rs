@@ -9,7 +9,7 @@ use std::time::Duration;
 use rtnetlink::packet_route::link::{InfoBridgePort, InfoPortData, LinkInfo};
 
 use super::*;
-use crate::addresses::{link_of, subnet_of};
+use crate::addresses::{destination_of, link_of};
 use crate::bridge::{BridgeConfig, enslave_tap, ensure_bridge};
 use crate::links::{info_of, mtu_of, note_at};
 use crate::netlink::attribute;
@@ -62,7 +62,10 @@ async fn routes(ns: &NetNs) -> Vec<(Ipv4Addr, u8)> {
         routes
             .iter()
             .filter(|route| link_of(route) == Some(index))
-            .filter_map(subnet_of)
+            .map(|route| match destination_of(route) {
+                (IpAddr::V4(addr), prefix) => (addr, prefix),
+                other => panic!("{other:?} is not IPv4"),
+            })
             .collect()
     });
     listed.await.unwrap()

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use nix::errno::Errno;
-use rtnetlink::packet_route::route::{RouteHeader, RouteMessage};
+use rtnetlink::packet_route::route::RouteMessage;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use thiserror::Error;
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use crate::addresses::{Route, destination_of, is_in, table_of};
+use crate::addresses::{MAIN, Route, destination_of, is_in, table_of};
 use crate::behind::behind;
 use crate::netlink::{NetlinkResultExt, attribute};
 use crate::netns::{EnterError, NetNs, with_netlink};
@@ -56,94 +56,87 @@ pub async fn set(ns: &NetNs, routes: &[GatewayRoute]) -> Result<(), RoutesError>
         for is_ipv4 in [true, false] {
             let of_family = routes.iter().filter(|(_, via)| via.is_ipv4() == is_ipv4);
             let of_family: Vec<GatewayRoute> = of_family.copied().collect();
-            let family = Family {
-                there: &there,
-                is_ipv4,
-            };
-            family.set(&of_family).await?;
+            set_family(&there, is_ipv4, &of_family).await?;
         }
         Ok(())
     })
     .await?
 }
 
-/// The routes of one address family in a container.
-struct Family<'a> {
-    there: &'a Netlink,
+/// Replaces the routes of one address family in a container.
+async fn set_family(
+    there: &Netlink,
     is_ipv4: bool,
+    routes: &[GatewayRoute],
+) -> Result<(), RoutesError> {
+    let mut before = match there.all_routes(is_ipv4).await {
+        // Without IPv6 there are no routes of it.
+        Err(_) if !is_ipv4 => Vec::new(),
+        routes => routes?,
+    };
+    before.retain(|route| table_of(route) == TABLE);
+    let addresses = there.addresses_by_link().await?;
+    let mut links = BTreeSet::new();
+    for (subnet, via) in routes {
+        let reaches = |(_, cidr): &&(u32, (IpAddr, u8))| is_in(*via, *cidr);
+        let link = addresses.iter().find(reaches);
+        let (index, _) = link.ok_or(RoutesError::Unreachable(*via))?;
+        links.insert(*index);
+        let route = Route {
+            subnet: *subnet,
+            gateway: Some(*via),
+            index: *index,
+            table: TABLE,
+        };
+        there.replace_route(route).await?;
+    }
+    let stays =
+        |route: &RouteMessage| { routes.iter() }.any(|(to, _)| *to == destination_of(route));
+    for route in before.into_iter().filter(|route| !stays(route)) {
+        there.del_route(route).await?;
+    }
+    let others = addresses
+        .iter()
+        .filter(|(index, (addr, _))| !links.contains(index) && !addr.is_loopback());
+    let others = others.map(|(_, (addr, _))| *addr);
+    let others = others.filter(|addr| addr.is_ipv4() == is_ipv4);
+    let desired = match routes.is_empty() {
+        true => BTreeSet::new(),
+        false => others
+            .map(Rule::OwnFrom)
+            .chain([Rule::Own, Rule::Gateways])
+            .collect(),
+    };
+    Ok(set_rules(there, is_ipv4, desired).await?)
 }
 
-impl Family<'_> {
-    async fn set(&self, routes: &[GatewayRoute]) -> Result<(), RoutesError> {
-        let before = self.routes().await?;
-        let addresses = self.there.addresses_by_link().await?;
-        let mut links = BTreeSet::new();
-        for (subnet, via) in routes {
-            let reaches = |(_, cidr): &&(u32, (IpAddr, u8))| is_in(*via, *cidr);
-            let link = addresses.iter().find(reaches);
-            let (index, _) = link.ok_or(RoutesError::Unreachable(*via))?;
-            links.insert(*index);
-            let route = Route {
-                subnet: *subnet,
-                gateway: Some(*via),
-                index: *index,
-                table: TABLE,
-            };
-            self.there.replace_route(route).await?;
+/// Replaces our routing rules of one address family.
+async fn set_rules(
+    there: &Netlink,
+    is_ipv4: bool,
+    desired: BTreeSet<Rule>,
+) -> Result<(), NetlinkError> {
+    let mut missing = desired;
+    for rule in there.routing_rules(is_ipv4).await? {
+        match Rule::read(&rule) {
+            Some(known) if missing.remove(&known) => {}
+            Some(_) => there.del_rule(rule).await?,
+            None => {}
         }
-        let stays =
-            |route: &RouteMessage| { routes.iter() }.any(|(to, _)| *to == destination_of(route));
-        for route in before.into_iter().filter(|route| !stays(route)) {
-            self.there.del_route(route).await?;
-        }
-        let others = addresses
-            .iter()
-            .filter(|(index, (addr, _))| !links.contains(index) && !addr.is_loopback());
-        let others = others.map(|(_, (addr, _))| *addr);
-        let others = others.filter(|addr| addr.is_ipv4() == self.is_ipv4);
-        let desired = match routes.is_empty() {
-            true => BTreeSet::new(),
-            false => others
-                .map(Rule::OwnFrom)
-                .chain([Rule::Own, Rule::Gateways])
-                .collect(),
+    }
+    for rule in missing {
+        let mut request = there.handle().rule().add();
+        request = request
+            .action(RuleAction::ToTable)
+            .table_id(rule.table())
+            .priority(rule.priority());
+        let request = match is_ipv4 {
+            true => rule.finish(request.v4()).execute().await,
+            false => rule.finish(request.v6()).execute().await,
         };
-        Ok(self.set_rules(&desired).await?)
+        request.to_unless(Errno::EEXIST, || "add a routing rule".to_owned())?;
     }
-
-    async fn routes(&self) -> Result<Vec<RouteMessage>, NetlinkError> {
-        let mut routes = match self.there.all_routes(self.is_ipv4).await {
-            // Without IPv6 there are no routes of it.
-            Err(_) if !self.is_ipv4 => Vec::new(),
-            routes => routes?,
-        };
-        routes.retain(|route| table_of(route) == TABLE);
-        Ok(routes)
-    }
-
-    async fn set_rules(&self, desired: &BTreeSet<Rule>) -> Result<(), NetlinkError> {
-        let mut missing = desired.clone();
-        for rule in self.there.routing_rules(self.is_ipv4).await? {
-            match Rule::read(&rule) {
-                Some(known) if missing.remove(&known) => {}
-                Some(_) => self.there.del_rule(rule).await?,
-                None => {}
-            }
-        }
-        for rule in missing {
-            let mut request = self.there.handle().rule().add();
-            request = request
-                .action(RuleAction::ToTable)
-                .table_id(rule.table())
-                .priority(rule.priority());
-            let request = match self.is_ipv4 {
-                true => rule.finish(request.v4()).execute().await,
-                false => rule.finish(request.v6()).execute().await,
-            };
-            request.to_unless(Errno::EEXIST, || "add a routing rule".to_owned())?;
-        }
-        Ok(())
-    }
+    Ok(())
 }
 
 /// What is done in which order.
@@ -168,7 +161,7 @@ impl Rule {
 
     fn table(self) -> u32 {
         match self {
-            Self::OwnFrom(_) | Self::Own => RouteHeader::RT_TABLE_MAIN.into(),
+            Self::OwnFrom(_) | Self::Own => MAIN,
             Self::Gateways => TABLE,
         }
     }
@@ -270,13 +263,9 @@ async fn look(
 ) -> BTreeMap<String, String> {
     let is_due = |port: &&String| !bare.contains(*port) || !desired[*port].is_empty();
     let ports: BTreeSet<String> = desired.keys().filter(is_due).cloned().collect();
-    let found = match behind(netlink, &ports).await {
-        Ok(found) => found,
-        Err(error) => {
-            debug!(%error, "cannot find the containers of this host");
-            Vec::new()
-        }
-    };
+    let found = behind(netlink, &ports).await;
+    let unknown = |error: &_| debug!(%error, "cannot find the containers of this host");
+    let found = found.inspect_err(unknown).unwrap_or_default();
     let mut missing = ports;
     let mut trouble = BTreeMap::new();
     for (ports, ns, _) in found {

@@ -229,7 +229,7 @@ impl Containers {
         let unknown: BTreeSet<String> = unknown.map(|(name, _)| name.clone()).collect();
         let found = behind::behind(&self.netlink, &unknown).await.ok()?;
         for (ports, ns, path) in found {
-            let namespace = ns.inode().map(|inode| Namespace { path, inode });
+            let namespace = ns.inode().ok().map(|inode| Namespace { path, inode });
             for port in ports {
                 if let Some(known) = self.known.get_mut(&port) {
                     known.namespace.clone_from(&namespace);
