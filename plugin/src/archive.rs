@@ -11,10 +11,6 @@ use anyhow::Context;
 pub(crate) struct Archive(Vec<u8>);
 
 impl Archive {
-    pub(crate) fn new() -> Self {
-        Self::default()
-    }
-
     pub(crate) fn folder(&mut self, name: &str) -> anyhow::Result<()> {
         self.entry(name, FOLDER, 0o755, &[])
     }
@@ -86,7 +82,7 @@ mod tests {
 
     #[test]
     fn tar_reads_what_is_written() {
-        let mut archive = Archive::new();
+        let mut archive = Archive::default();
         archive.folder("rootfs").unwrap();
         archive.file("rootfs/weft", 0o755, &[7; 1000]).unwrap();
         archive.file("config.json", 0o644, b"{}").unwrap();
@@ -142,7 +138,7 @@ mod tests {
 
     #[test]
     fn names_that_do_not_fit_are_refused() {
-        let mut archive = Archive::new();
+        let mut archive = Archive::default();
         assert!(archive.file(&"a".repeat(100), 0o644, &[]).is_ok());
         assert!(archive.file(&"a".repeat(101), 0o644, &[]).is_err());
     }

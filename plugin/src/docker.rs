@@ -311,7 +311,7 @@ pub(crate) fn container(
         labels.insert(HEALTH_LABEL.to_owned(), state.health.status);
     }
     let ends = found.network_settings.networks.into_values();
-    let aliases = ends.flat_map(|end| aliases_at(end.endpoint_id, Some(end.aliases)));
+    let aliases = ends.flat_map(|end| aliases_at(end.endpoint_id, end.aliases));
     let told = NameSources {
         id: &found.id,
         name: &found.name,

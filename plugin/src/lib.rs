@@ -34,10 +34,12 @@ pub mod target;
 mod testing;
 pub mod watch;
 
-use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use anyhow::anyhow;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
 
 pub use address::{AddressSpec, ParseAddressError};
 pub use docker::DockerNames;
@@ -48,4 +50,32 @@ pub use target::{ParseTargetError, Target};
 pub(crate) fn cannot(action: &str, path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error {
     let what = format!("cannot {action} {}", path.display());
     move |error| anyhow!("{what}: {error}")
+}
+
+/// The path with a suffix added to its file name.
+pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.file_name().unwrap_or_default().to_owned();
+    name.push(suffix);
+    path.with_file_name(name)
+}
+
+/// Deletes a file, if it is there.
+pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// The content of a JSON file; none if it cannot be read or parsed.
+pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+/// Takes the object under a key out of a JSON object. Anything else there, such as Go's `null`, counts as an empty one.
+pub(crate) fn take_object(outer: &mut Map<String, Value>, key: &str) -> Map<String, Value> {
+    match outer.remove(key) {
+        Some(Value::Object(inner)) => inner,
+        Some(_) | None => Map::new(),
+    }
 }

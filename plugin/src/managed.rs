@@ -75,7 +75,7 @@ fn archive(router: &Path) -> anyhow::Result<Vec<u8>> {
     let maps = read(Path::new("/proc/self/maps"))?;
     let program = fs::read_link(own).map_err(cannot("read", own))?;
     let libraries = libraries(&String::from_utf8_lossy(&maps), &program);
-    let mut archive = Archive::new();
+    let mut archive = Archive::default();
     let config = config(router, loader(&libraries).as_deref());
     archive.file("config.json", 0o644, config.to_string().as_bytes())?;
     for folder in ["rootfs", "rootfs/lib"] {
@@ -114,20 +114,12 @@ fn config(router: &Path, loader: Option<&str>) -> Value {
     let (mount, socket) = mount(router);
     let mut entrypoint = Vec::new();
     if let Some(loader) = loader {
-        entrypoint.extend([loader, "--library-path", "/lib"].map(str::to_owned));
+        entrypoint.extend([loader, "--library-path", "/lib"]);
     }
+    let socket = socket.to_string_lossy();
     let ours = format!("/run/docker/plugins/{SOCKET}");
-    let socket = socket.to_string_lossy().into_owned();
-    let call = [
-        "/weft",
-        "--socket",
-        &socket,
-        "plugin",
-        "--swarm",
-        "--plugin-socket",
-        &ours,
-    ];
-    entrypoint.extend(call.map(str::to_owned));
+    entrypoint.extend(["/weft", "--socket", &socket]);
+    entrypoint.extend(["plugin", "--swarm", "--plugin-socket", &ours]);
     json!({
         "description": concat!("weft ", env!("CARGO_PKG_VERSION"), ": networks of a swarm on weft"),
         "documentation": "",

@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use serde_json::{Map, Value, json};
 
-use crate::cannot;
 use crate::proxy::RUNTIME;
 use crate::runtime::NAME;
+use crate::{cannot, take_object};
 
 use file::File;
 pub(crate) use file::settings;
@@ -238,10 +238,7 @@ impl Undo {
 
 /// Changes the runtimes; the list goes with the last of them.
 fn change_runtimes(config: &mut Map<String, Value>, change: impl FnOnce(&mut Map<String, Value>)) {
-    let runtimes = config.remove(RUNTIMES);
-    let mut runtimes = runtimes
-        .and_then(|r| r.as_object().cloned())
-        .unwrap_or_default();
+    let mut runtimes = take_object(config, RUNTIMES);
     change(&mut runtimes);
     if !runtimes.is_empty() {
         config.insert(RUNTIMES.to_owned(), Value::Object(runtimes));

@@ -71,7 +71,11 @@ objects! {
 
     struct HostConfig {
         restart_policy: RestartPolicy = "RestartPolicy",
+        auto_remove: bool = "AutoRemove",
+        network_mode: String = "NetworkMode",
         dns: Vec<String> = "Dns",
+        dns_search: Vec<String> = "DnsSearch",
+        extra_hosts: Vec<String> = "ExtraHosts",
     }
 
     struct RestartPolicy {
@@ -136,7 +140,8 @@ objects! {
     }
 }
 
-fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+/// Go writes `null` for what is empty.
+pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Option::deserialize(deserializer).map(Option::unwrap_or_default)

@@ -45,7 +45,7 @@ impl NameSources<'_> {
         let chosen = |name: &String| !is_made_up(name, self.id);
         let hostname = Some(self.hostname).filter(chosen);
         let mut aliases = self.aliases;
-        aliases.extend(aliases_at(String::new(), Some(services(&self.labels))));
+        aliases.extend(aliases_at(String::new(), services(&self.labels)));
         aliases.retain(|(_, alias)| chosen(alias));
         DockerNames {
             name: self.name.trim_start_matches('/').to_owned(),
@@ -62,9 +62,9 @@ impl NameSources<'_> {
 /// What a container is called at an endpoint.
 pub(crate) fn aliases_at(
     endpoint: String,
-    aliases: Option<Vec<String>>,
+    aliases: Vec<String>,
 ) -> impl Iterator<Item = (String, String)> {
-    let aliases = aliases.into_iter().flatten();
+    let aliases = aliases.into_iter();
     aliases.map(move |alias| (endpoint.clone(), alias))
 }
 

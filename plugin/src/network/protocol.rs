@@ -4,8 +4,10 @@
 //! `/<Interface>.<Call>`, often with no body at all. Fields that no call here looks at are left out,
 //! and unknown ones are passed over: newer daemons add some.
 
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use serde_json::{Map, Value};
+
+use crate::docker::model::or_default;
 
 /// Options: whatever JSON dockerd sends.
 pub(crate) type Options = Map<String, Value>;
@@ -39,7 +41,7 @@ pub(crate) struct RequestAddress {
     /// The address meant, without a prefix length; empty = ours to choose.
     #[serde(rename = "Address", default)]
     pub(crate) address: String,
-    #[serde(rename = "Options", default, deserialize_with = "or_null")]
+    #[serde(rename = "Options", default, deserialize_with = "or_default")]
     pub(crate) options: Options,
 }
 
@@ -56,11 +58,11 @@ impl RequestAddress {
 pub(crate) struct CreateNetwork {
     #[serde(rename = "NetworkID")]
     pub(crate) network: String,
-    #[serde(rename = "IPv4Data", default, deserialize_with = "or_null")]
+    #[serde(rename = "IPv4Data", default, deserialize_with = "or_default")]
     pub(crate) ipv4: Vec<IpamData>,
-    #[serde(rename = "IPv6Data", default, deserialize_with = "or_null")]
+    #[serde(rename = "IPv6Data", default, deserialize_with = "or_default")]
     pub(crate) ipv6: Vec<IpamData>,
-    #[serde(rename = "Options", default, deserialize_with = "or_null")]
+    #[serde(rename = "Options", default, deserialize_with = "or_default")]
     pub(crate) options: Options,
 }
 
@@ -94,7 +96,7 @@ pub(crate) struct CreateEndpoint {
     #[serde(rename = "EndpointID")]
     pub(crate) endpoint: String,
     /// What dockerd has decided on already.
-    #[serde(rename = "Interface", default, deserialize_with = "or_null")]
+    #[serde(rename = "Interface", default, deserialize_with = "or_default")]
     pub(crate) interface: Interface,
 }
 
@@ -118,13 +120,6 @@ pub(crate) struct OfEndpoint {
     #[serde(rename = "EndpointID")]
     pub(crate) endpoint: String,
     /// Only of `Join`: the file that is the container's network namespace.
-    #[serde(rename = "SandboxKey", default, deserialize_with = "or_null")]
+    #[serde(rename = "SandboxKey", default, deserialize_with = "or_default")]
     pub(crate) sandbox: String,
-}
-
-/// Go writes `null` for what is empty.
-fn or_null<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
-    from: D,
-) -> Result<T, D::Error> {
-    Option::deserialize(from).map(Option::unwrap_or_default)
 }

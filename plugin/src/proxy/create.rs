@@ -8,17 +8,18 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
 use hyper::http::request::Parts;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Request, Response, StatusCode};
 use serde_json::{Map, Value, json};
 use weft_api::ContainerId;
 use weft_api::types::Network;
 
 use super::options::show_address;
 use super::{Body, Proxy, ProxyError, RUNTIME, full};
-use crate::docker::{DaemonError, model};
+use crate::docker::model;
 use crate::network::is_our_driver;
 use crate::runtime::bundle::{NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, refuses, wanted_cidr};
 use crate::runtime::resolv_conf::{self, search_domains};
+use crate::take_object;
 
 impl Proxy {
     pub(super) async fn create(
@@ -66,15 +67,9 @@ impl Proxy {
             return Ok(Share::All);
         };
         let path = format!("/networks/{segment}");
-        match self
-            .daemon
-            .call(Method::GET, &path)
-            .read::<model::Network>()
-            .await
-        {
-            Ok(found) if is_our_driver(&found.driver) => Ok(Share::Names),
-            Ok(_) | Err(DaemonError::Refused { .. }) => Ok(Share::All),
-            Err(error) => Err(error.into()),
+        match self.look_up::<model::Network>(&path).await? {
+            Some(found) if is_our_driver(&found.driver) => Ok(Share::Names),
+            Some(_) | None => Ok(Share::All),
         }
     }
 
@@ -373,10 +368,7 @@ fn find<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
 /// Changes the map under a key, which is made if there is none.
 fn in_map(outer: &mut Map<String, Value>, key: &str, change: impl FnOnce(&mut Map<String, Value>)) {
     let key = written(outer, key);
-    let inner = outer.remove(&key);
-    let mut inner = inner
-        .and_then(|v| v.as_object().cloned())
-        .unwrap_or_default();
+    let mut inner = take_object(outer, &key);
     change(&mut inner);
     outer.insert(key, Value::Object(inner));
 }

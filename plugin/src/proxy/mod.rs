@@ -36,6 +36,7 @@ use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, UPGRADE};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::UnixListener;
@@ -226,6 +227,17 @@ impl Proxy {
             info!(%error, "a request was refused");
             refusal(&error)
         })
+    }
+
+    /// Asks dockerd for an object; none if it refuses, as for one that is not there.
+    async fn look_up<T: DeserializeOwned + Default>(
+        &self,
+        path: &str,
+    ) -> Result<Option<T>, DaemonError> {
+        match self.daemon.call(Method::GET, path).read().await {
+            Err(DaemonError::Refused { .. }) => Ok(None),
+            found => found.map(Some),
+        }
     }
 
     /// Passes a request on, and its answer back; an upgraded connection too.

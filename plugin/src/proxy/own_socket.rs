@@ -17,7 +17,7 @@ use nix::sys::socket::{
     AddressFamily, SockFlag, SockType, UnixAddr, connect, getsockopt, socket, sockopt,
 };
 
-use crate::cannot;
+use crate::{beside, cannot, remove_file};
 
 /// Makes room for a socket of ours: deletes what is there, if it is ours. Whether another of our processes still
 /// uses it is the caller's to know.
@@ -93,10 +93,8 @@ fn is_note(text: &[u8]) -> bool {
 }
 
 fn note_of(path: &Path) -> PathBuf {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
     // dockerd takes every socket in its folder of plugins for one, and nothing else.
-    name.push(".weft");
-    path.with_file_name(name)
+    beside(path, ".weft")
 }
 
 /// Who answers on a socket.
@@ -144,10 +142,7 @@ fn is_called_ours(path: &Path) -> bool {
 }
 
 fn delete(path: &Path) -> anyhow::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(cannot("delete", path)(error)),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    remove_file(path).map_err(cannot("delete", path))
 }
 
 /// The second is what scripts for Weave Net know: `launch -H unix:///var/run/weave/weave.sock`.

@@ -15,7 +15,7 @@ use crate::attach::{AttachOptions, attach_found};
 use crate::docker::model::ContainerDetails;
 use crate::docker::{self, DaemonError};
 use crate::runtime::bundle::{
-    NO_MULTICAST_ROUTE, addresses, is_on, network, network_wanted_by, wanted_cidr,
+    NO_MULTICAST_ROUTE, addresses, is_on, network, wanted_cidr, wanted_network,
 };
 use crate::{Container, Target};
 
@@ -44,16 +44,8 @@ impl Proxy {
     /// What Docker says of a container, if it is there and was marked.
     async fn look_for_mark(&self, name: &str) -> Result<Option<ContainerDetails>, ProxyError> {
         let path = format!("/containers/{name}/json");
-        match self
-            .daemon
-            .call(Method::GET, &path)
-            .read::<ContainerDetails>()
-            .await
-        {
-            Ok(found) if found.config.labels.contains_key(MARK) => Ok(Some(found)),
-            Ok(_) | Err(DaemonError::Refused { .. }) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        let found: Option<ContainerDetails> = self.look_up(&path).await?;
+        Ok(found.filter(|found| found.config.labels.contains_key(MARK)))
     }
 
     async fn attach_marked(&self, name: &str) -> Result<(), ProxyError> {
@@ -76,8 +68,7 @@ impl Proxy {
     async fn attach(&self, name: &str, found: ContainerDetails) -> anyhow::Result<()> {
         let env = found.config.env.clone();
         let addresses = addresses(wanted_cidr(env.iter().map(String::as_str)))?;
-        let mut wanted = env.iter().filter_map(|entry| network_wanted_by(entry));
-        let network = network(wanted.next_back())?;
+        let network = network(wanted_network(env.iter().map(String::as_str)))?;
         let found = docker::container(name, found)?;
         let Some(ns) = found.pid.and_then(|pid| NetNs::of_pid(pid).ok()) else {
             // It has ended already.

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use weft_api::values::{listed, unquoted};
 use weft_wire::NetworkKey;
 
-use crate::{AddressSpec, ParseAddressError, cannot};
+use crate::{AddressSpec, ParseAddressError, cannot, take_object};
 
 /// A bundle's configuration.
 #[derive(Debug, Clone)]
@@ -47,29 +47,26 @@ impl Bundle {
     /// What the container's environment asks for, without blanks and quotation marks around it; the last one counts, as for
     /// a program.
     pub fn weft_cidr(&self) -> Option<&str> {
-        let texts = self.list("process", "env").iter().filter_map(Value::as_str);
-        wanted_cidr(texts)
+        wanted_cidr(self.env())
     }
 
     /// The network its environment asks for.
     pub fn weft_network(&self) -> Option<&str> {
-        let texts = self.list("process", "env").iter().filter_map(Value::as_str);
-        texts.filter_map(network_wanted_by).next_back()
+        wanted_network(self.env())
     }
 
     /// Whether its environment asks for `/etc/hosts` as Docker wrote it.
     pub fn keeps_hosts(&self) -> bool {
-        self.has_switch(NO_REWRITE_HOSTS)
+        is_on(self.env(), NO_REWRITE_HOSTS)
     }
 
     /// Whether its environment asks for multicast to go over Docker's networks.
     pub fn keeps_multicast(&self) -> bool {
-        self.has_switch(NO_MULTICAST_ROUTE)
+        is_on(self.env(), NO_MULTICAST_ROUTE)
     }
 
-    fn has_switch(&self, name: &str) -> bool {
-        let texts = self.list("process", "env").iter().filter_map(Value::as_str);
-        is_on(texts, name)
+    fn env(&self) -> impl DoubleEndedIterator<Item = &str> + Clone {
+        self.list("process", "env").iter().filter_map(Value::as_str)
     }
 
     /// The host name the container will have.
@@ -92,12 +89,9 @@ impl Bundle {
             args.extend(socket.map(|socket| socket.to_string_lossy().into_owned()));
             json!({ "path": program.to_string_lossy(), "args": args, "timeout": HOOK_SECONDS })
         };
-        // What is no map or no list, as `null` that Go writes for an empty one, is none.
-        let hooks = self.config.remove("hooks");
-        let mut hooks = hooks
-            .and_then(|h| h.as_object().cloned())
-            .unwrap_or_default();
+        let mut hooks = take_object(&mut self.config, "hooks");
         for (stage, what) in [("createRuntime", ATTACH), ("poststop", FREE)] {
+            // Go writes `null` for an empty list.
             let list = hooks.remove(stage);
             let mut list = list.and_then(|l| l.as_array().cloned()).unwrap_or_default();
             list.push(hook(what));
@@ -151,10 +145,12 @@ pub(crate) fn refuses(wanted: Option<&str>) -> bool {
     words.eq([REFUSED])
 }
 
-/// What such an entry asks for with `WEFT_NETWORK`.
-pub(crate) fn network_wanted_by(entry: &str) -> Option<&str> {
-    let value = entry.strip_prefix("WEFT_NETWORK=")?;
-    Some(unquoted(value))
+/// What such an environment asks for with `WEFT_NETWORK`; the last one counts.
+pub(crate) fn wanted_network<'a>(
+    entries: impl DoubleEndedIterator<Item = &'a str>,
+) -> Option<&'a str> {
+    let mut values = entries.filter_map(|entry| entry.strip_prefix("WEFT_NETWORK="));
+    values.next_back().map(unquoted)
 }
 
 /// What the value of `WEFT_NETWORK` asks for; nothing, or none at all, is the default network.

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use weft_api::Client;
 
 use super::joining::{State, attach_container, is_absence};
+use crate::{beside, read_json};
 
 /// What the hook leaves.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -135,7 +136,7 @@ fn notes(router: &Path) -> Vec<Note> {
     });
     let entries = ours.then(|| fs::read_dir(&folder).ok()).flatten();
     let whole = |entry: &fs::DirEntry| !is_unfinished(&entry.file_name());
-    let read = |entry: fs::DirEntry| serde_json::from_slice(&fs::read(entry.path()).ok()?).ok();
+    let read = |entry: fs::DirEntry| read_json(&entry.path());
     entries
         .into_iter()
         .flatten()
@@ -151,9 +152,7 @@ fn namespace(pid: Option<u32>) -> io::Result<u64> {
 }
 
 fn folder(router: &Path) -> PathBuf {
-    let mut name = router.file_name().unwrap_or_default().to_owned();
-    name.push(".late");
-    router.with_file_name(name)
+    beside(router, ".late")
 }
 
 fn path(router: &Path, id: &str) -> PathBuf {

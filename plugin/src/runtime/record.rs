@@ -10,7 +10,6 @@
 //! runs, and since 28 they come later.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -18,8 +17,9 @@ use serde::Deserialize;
 use super::bundle::Bundle;
 use super::files::{HOSTS, RESOLV_CONF};
 use super::hosts::own_names;
-use crate::DockerNames;
+use crate::docker::model::{Config, EndpointSettings, HostConfig};
 use crate::docker::{NameSources, aliases_at};
+use crate::{DockerNames, read_json};
 
 /// A container, as dockerd knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,31 +60,29 @@ impl Record {
     }
 
     fn read(dir: &Path, id: &str) -> Option<Self> {
-        let config: Config = json(&dir.join("config.v2.json"))?;
-        let host: HostConfig = json(&dir.join("hostconfig.json"))?;
-        let ends = config.network_settings.and_then(|n| n.networks);
+        let stored: StoredContainer = read_json(&dir.join("config.v2.json"))?;
+        let host: HostConfig = read_json(&dir.join("hostconfig.json"))?;
+        let config = stored.config;
+        let ends = stored.network_settings.and_then(|n| n.networks);
         let ends = ends.unwrap_or_default();
         let networks = networks(&ends, &host.network_mode);
         let aliases = ends.into_values().flatten();
         let aliases = aliases.flat_map(|end| aliases_at(end.endpoint_id, end.aliases));
-        let mut own_names = own_names(&config.config.hostname, &config.config.domainname);
-        let added = host.extra_hosts.unwrap_or_default();
-        let added = |name: &String| {
-            added
-                .iter()
-                .any(|host| host.split([':', '=']).next() == Some(name))
+        let mut own_names = own_names(&config.hostname, &config.domain);
+        let is_added = |name: &String| {
+            let mut added = host.extra_hosts.iter();
+            added.any(|host| host.split([':', '=']).next() == Some(name))
         };
-        if own_names.iter().any(added) {
+        if own_names.iter().any(is_added) {
             own_names.clear();
         }
-        let labels = config.config.labels.unwrap_or_default();
         let told = NameSources {
             id,
-            name: &config.name,
-            hostname: config.config.hostname,
-            domain: config.config.domainname,
+            name: &stored.name,
+            hostname: config.hostname,
+            domain: config.domain,
             aliases: aliases.collect(),
-            labels,
+            labels: config.labels,
         };
         Some(Self {
             folder: dir.to_owned(),
@@ -92,15 +90,15 @@ impl Record {
             networks,
             names: told.names(),
             auto_remove: host.auto_remove,
-            chose_dns: host.dns.is_some_and(|dns| !dns.is_empty()),
-            chose_search: host.dns_search.is_some_and(|search| !search.is_empty()),
+            chose_dns: !host.dns.is_empty(),
+            chose_search: !host.dns_search.is_empty(),
         })
     }
 }
 
 /// Those of a container's networks that are not Docker's own three.
-fn networks(ends: &BTreeMap<String, Option<End>>, mode: &str) -> Vec<DockerNetwork> {
-    let id = |end: &Option<End>| end.as_ref().map(|end| end.network_id.clone());
+fn networks(ends: &BTreeMap<String, Option<EndpointSettings>>, mode: &str) -> Vec<DockerNetwork> {
+    let id = |end: &Option<EndpointSettings>| end.as_ref().map(|end| end.network_id.clone());
     let mut networks: Vec<_> = { ends.iter() }
         .map(|(name, end)| DockerNetwork {
             name: name.clone(),
@@ -117,55 +115,19 @@ fn networks(ends: &BTreeMap<String, Option<End>>, mode: &str) -> Vec<DockerNetwo
     networks
 }
 
-fn json<T: for<'de> Deserialize<'de>>(path: &Path) -> Option<T> {
-    serde_json::from_slice(&fs::read(path).ok()?).ok()
-}
-
+/// `config.v2.json`. Its parts have the same form as in Docker's API.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Config {
+struct StoredContainer {
     name: String,
-    config: Inner,
+    config: Config,
     network_settings: Option<NetworkSettings>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Inner {
-    #[serde(default)]
-    hostname: String,
-    #[serde(default)]
-    domainname: String,
-    labels: Option<BTreeMap<String, String>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
 struct NetworkSettings {
-    networks: Option<BTreeMap<String, Option<End>>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct End {
-    aliases: Option<Vec<String>>,
-    /// Empty before the container's first start, as is that of the network.
-    #[serde(default, rename = "EndpointID")]
-    endpoint_id: String,
-    #[serde(default, rename = "NetworkID")]
-    network_id: String,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct HostConfig {
-    #[serde(default)]
-    auto_remove: bool,
-    dns: Option<Vec<String>>,
-    dns_search: Option<Vec<String>>,
-    extra_hosts: Option<Vec<String>>,
-    #[serde(default)]
-    network_mode: String,
+    networks: Option<BTreeMap<String, Option<EndpointSettings>>>,
 }
 
 const HOSTNAME: &str = "/etc/hostname";
@@ -176,6 +138,8 @@ const DOCKER_CONTAINERS: &str = "/var/lib/docker/containers";
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use serde_json::{Value, json};
 
     use super::*;

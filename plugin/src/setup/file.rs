@@ -8,7 +8,7 @@ use anyhow::anyhow;
 use serde_json::{Map, Value};
 
 use super::Setup;
-use crate::cannot;
+use crate::{beside, cannot};
 
 /// dockerd's configuration as it is now.
 #[derive(Debug)]
@@ -106,12 +106,6 @@ fn read(path: &Path) -> io::Result<Option<String>> {
 pub(crate) fn settings(path: &Path) -> Value {
     let text = read(path).ok().flatten().unwrap_or_default();
     serde_json::from_str(&text).unwrap_or_default()
-}
-
-pub(super) fn beside(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(suffix);
-    path.with_file_name(name)
 }
 
 #[cfg(test)]

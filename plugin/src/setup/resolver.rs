@@ -8,16 +8,14 @@
 //! note beside the configuration says which: the host may have others when they are taken out again.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::file::beside;
-use crate::cannot;
-use crate::runtime::resolv_conf::{self, search_domains};
+use crate::runtime::resolv_conf::{self, name_servers, search_domains};
+use crate::{beside, cannot, read_json, remove_file};
 
 /// weft's resolver, and what containers get with it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,10 +36,8 @@ pub fn servers_of_host() -> Vec<Ipv4Addr> {
     let files = [RESOLV_CONF, "/run/systemd/resolve/resolv.conf"];
     let servers = |file| {
         let text = resolv_conf::read(Path::new(file));
-        let servers = text.lines().filter_map(|line| {
-            let mut words = line.split_whitespace();
-            (words.next() == Some("nameserver")).then(|| words.next()?.parse().ok())?
-        });
+        let servers =
+            name_servers(&text).filter_map(|rest| rest.split_whitespace().next()?.parse().ok());
         let reached =
             servers.filter(|addr: &Ipv4Addr| !addr.is_loopback() && !addr.is_unspecified());
         reached.take(MOST - 1).collect::<Vec<_>>()
@@ -163,8 +159,7 @@ pub(super) struct Note {
 impl Note {
     pub(super) fn of(config: &Path) -> Self {
         let path = beside(config, ".weft-dns");
-        let text = fs::read(&path).unwrap_or_default();
-        let added = serde_json::from_slice(&text).ok();
+        let added = read_json(&path);
         Self { path, added }
     }
 
@@ -172,10 +167,7 @@ impl Note {
     pub(super) fn write(&self, added: Option<&Resolver>) -> anyhow::Result<()> {
         let done = match added {
             Some(added) => fs::write(&self.path, json!(added).to_string()),
-            None => match fs::remove_file(&self.path) {
-                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-                removed => removed,
-            },
+            None => remove_file(&self.path),
         };
         done.map_err(cannot("write", &self.path))
     }

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::file::settings;
 use crate::proxy::{Daemon, RUNTIME};
+use crate::read_json;
 
 /// The names of all containers with weft's runtime, whether they run or not. `config` is dockerd's configuration, which
 /// may say where it keeps them.
@@ -19,13 +20,11 @@ pub async fn users_of_runtime(config: &Path, daemon: &Daemon) -> Vec<String> {
 }
 
 fn users_in(root: &Path) -> Vec<String> {
-    let json = |path: PathBuf| serde_json::from_slice::<Value>(&fs::read(path).ok()?).ok();
     let name = |dir: &Path| {
-        let host = json(dir.join("hostconfig.json"))?;
-        let name = json(dir.join("config.v2.json"))?["Name"]
-            .as_str()?
-            .to_owned();
-        (host["Runtime"] == RUNTIME).then(|| name.trim_start_matches('/').to_owned())
+        let host: Value = read_json(&dir.join("hostconfig.json"))?;
+        let config: Value = read_json(&dir.join("config.v2.json"))?;
+        let name = config["Name"].as_str()?.trim_start_matches('/');
+        (host["Runtime"] == RUNTIME).then(|| name.to_owned())
     };
     let all = fs::read_dir(root.join("containers")).into_iter().flatten();
     let mut names: Vec<_> = all.flatten().filter_map(|dir| name(&dir.path())).collect();
