@@ -6,10 +6,10 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use weft_api::{Cidr, Client};
+use weft_api::Client;
 use weft_net::attach::inspect;
 
-use crate::attach::{AttachError, AttachOptions, IFNAME, attach_found};
+use crate::attach::{AttachError, AttachOptions, IFNAME, addresses_of, attach_found};
 use crate::docker::{Docker, DockerError};
 use crate::network::adopt_endpoint;
 use crate::{AddressSpec, Container, Target};
@@ -70,9 +70,7 @@ async fn adopt_one(
     let Some(view) = views.into_iter().find(|view| view.name == IFNAME) else {
         return Ok(false);
     };
-    let addresses = view.addresses.into_iter();
-    let addresses = addresses.filter_map(|(addr, prefix)| Cidr::new(addr, prefix).ok());
-    let addresses: Vec<_> = addresses.map(AddressSpec::Exact).collect();
+    let addresses: Vec<_> = addresses_of(&view).map(AddressSpec::Exact).collect();
     let options = AttachOptions {
         timeout: Some(ADDRESS_TIMEOUT),
         ..AttachOptions::default()

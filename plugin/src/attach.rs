@@ -24,7 +24,7 @@ use weft_wire::NetworkKey;
 use crate::obtain::Obtained;
 use crate::{AddressSpec, Container, Target, names};
 
-pub(crate) use attachment::{Attachment, InterfaceRequest, Names, overlap};
+pub(crate) use attachment::{Attachment, InterfaceRequest, Names, addresses_of, overlap, pairs};
 pub use bandwidth::bits;
 pub(crate) use binding::register_binding;
 pub use error::AttachError;

@@ -5,11 +5,12 @@
 
 use anyhow::bail;
 use futures_util::future::try_join_all;
-use weft_api::types::{Network, RemoveNames};
-use weft_api::{CallError, Cidr, Client, ContainerId};
+use weft_api::types::Network;
+use weft_api::{Cidr, Client, ContainerId};
 use weft_net::netns::NetNs;
 
-use crate::attach::{IFNAME, ifname, is_ifname};
+use crate::attach::{IFNAME, ifname, is_ifname, pairs};
+use crate::calls::{remove_names, unless_not_found};
 use crate::find::FindError;
 use crate::obtain::or_default;
 use crate::{AddressSpec, Container, Target};
@@ -90,25 +91,20 @@ async fn detach_one(
     }
     for cidr in &meant {
         if network.domain.is_some() {
-            let filter = RemoveNames {
-                container: Some(container.id.clone()),
-                addr: Some(cidr.addr()),
-                ..RemoveNames::default()
-            };
-            client.remove_names(&filter).await?;
+            remove_names(client, &container.id, None, Some(cidr.addr())).await?;
         }
     }
     if let Some(ns) = container.ns.as_ref().filter(|_| !meant.is_empty()) {
-        let pairs: Vec<_> = meant.iter().map(|c| (c.addr(), c.prefix())).collect();
+        let pairs = pairs(&meant);
         for view in views.iter().filter(|view| is_ifname(&view.name)) {
             weft_net::attach::detach(ns, &view.name, Some(&pairs)).await?;
         }
     }
     // The router has a container leave its networks with its last address, which counts where there is
     // no interface to look at any more.
-    let freed = meant.iter().map(|cidr| free(client, &container.id, *cidr));
+    let free = async |cidr: &Cidr| unless_not_found(client.free(&container.id, cidr.addr()).await);
     // Together, since each answer waits for the disk, and whoever puts back what containers lose goes by what they hold.
-    try_join_all(freed).await?;
+    try_join_all(meant.iter().map(free)).await?;
     if let Some(ns) = container.ns.as_ref().filter(|_| !meant.is_empty()) {
         leave(client, &container.id, ns).await?;
     }
@@ -125,14 +121,6 @@ async fn leave(client: &Client, id: &ContainerId, ns: &NetNs) -> anyhow::Result<
         }
     }
     Ok(())
-}
-
-/// Frees an address; that nobody holds it is as good.
-pub(crate) async fn free(client: &Client, id: &ContainerId, cidr: Cidr) -> Result<(), CallError> {
-    match client.free(id, cidr.addr()).await {
-        Err(error) if error.is_not_found() => Ok(()),
-        done => done,
-    }
 }
 
 /// The held addresses that are meant.

@@ -4,11 +4,12 @@
 //! obtaining and freeing is ours, as for any other container.
 
 use anyhow::bail;
-use weft_api::types::{AddName, Expose, RemoveNames};
+use weft_api::types::Expose;
 use weft_api::{Cidr, Client, ContainerId};
 
 use crate::AddressSpec;
-use crate::detach::{free, selected};
+use crate::calls::{add_name, remove_names, unless_not_found};
+use crate::detach::selected;
 use crate::obtain::Obtained;
 
 /// Whose addresses are replaced by the host's in traffic between the network and the rest of the world.
@@ -37,7 +38,7 @@ pub async fn expose(
     let mut obtained = Obtained::begin(client, &id).await?;
     if let Err(error) = run(client, &mut obtained, addresses, name, masquerade).await {
         for cidr in obtained.fresh() {
-            let _ = client.remove_names(&records(cidr)).await;
+            let _ = remove_names(client, &id, None, Some(cidr.addr())).await;
             let _ = client.hide(cidr).await;
         }
         obtained.release().await;
@@ -66,12 +67,7 @@ async fn run(
         };
         client.expose(&request).await?;
         if let Some(name) = name {
-            let record = AddName {
-                name: name.to_owned(),
-                container: ContainerId::expose(),
-                addr: cidr.addr(),
-            };
-            client.add_name(&record).await?;
+            add_name(client, &ContainerId::expose(), name, cidr.addr()).await?;
         }
     }
     Ok(())
@@ -89,24 +85,12 @@ pub async fn hide(client: &Client, addresses: &[AddressSpec]) -> anyhow::Result<
     let meant = selected(addresses, &held, &network);
     for cidr in &meant {
         if network.domain.is_some() {
-            client.remove_names(&records(*cidr)).await?;
+            remove_names(client, &id, None, Some(cidr.addr())).await?;
         }
-        match client.hide(*cidr).await {
-            Err(error) if !error.is_not_found() => return Err(error.into()),
-            Ok(()) | Err(_) => {}
-        }
-        free(client, &id, *cidr).await?;
+        unless_not_found(client.hide(*cidr).await)?;
+        unless_not_found(client.free(&id, cidr.addr()).await)?;
     }
     Ok(meant)
-}
-
-/// All records of the host for one of its addresses.
-fn records(cidr: Cidr) -> RemoveNames {
-    RemoveNames {
-        container: Some(ContainerId::expose()),
-        addr: Some(cidr.addr()),
-        ..RemoveNames::default()
-    }
 }
 
 #[cfg(test)]

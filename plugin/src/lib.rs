@@ -15,6 +15,7 @@ pub mod address;
 pub mod adopt;
 mod archive;
 pub mod attach;
+mod calls;
 pub mod cni;
 pub mod detach;
 pub mod docker;

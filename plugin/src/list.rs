@@ -3,16 +3,17 @@
 //! Addresses are read off the interfaces themselves, not out of the router's books, because this is
 //! the command one looks with when the two disagree.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use weft_api::report::{Mac, Report};
-use weft_api::{CallError, Cidr, Client, ContainerId, ParseCidrError};
+use weft_api::{CallError, Cidr, Client, ContainerId};
 use weft_net::attach::InterfaceView;
 use weft_net::netns::NetNs;
 use weft_wire::MacAddr;
 
-use crate::attach::IFNAME;
+use crate::attach::{IFNAME, addresses_of};
+use crate::calls::held;
 use crate::docker::{Docker, DockerError};
 use crate::{Container, ParseTargetError, Target, cni};
 
@@ -88,9 +89,17 @@ async fn of_docker(no_router: CallError) -> anyhow::Result<Vec<Listed>> {
     let Ok(docker) = Docker::open().await else {
         return Err(no_router.into());
     };
+    of_containers(docker.running().await?, Some(&docker)).await
+}
+
+async fn of_containers(
+    ids: impl IntoIterator<Item = ContainerId>,
+    docker: Option<&Docker>,
+) -> anyhow::Result<Vec<Listed>> {
     let mut listed = Vec::new();
-    for id in docker.running().await? {
-        if let Some(Container { ns: Some(ns), .. }) = Container::of_id(&id, Some(&docker)).await {
+    for id in ids {
+        // One that ended since, or is the host's own, has nothing to show.
+        if let Some(Container { ns: Some(ns), .. }) = Container::of_id(&id, docker).await {
             listed.extend(interfaces(id.short(), &ns).await?);
         }
     }
@@ -98,31 +107,20 @@ async fn of_docker(no_router: CallError) -> anyhow::Result<Vec<Listed>> {
 }
 
 async fn of_holders(report: &Report, docker: Option<&Docker>) -> anyhow::Result<Vec<Listed>> {
-    let mut ids: BTreeSet<ContainerId> = holders(report);
+    let mut ids: BTreeSet<ContainerId> = held(report).into_keys().cloned().collect();
     if let Some(docker) = docker {
         ids.extend(docker.running().await?);
     }
     let mut listed = vec![host(report)];
-    for id in &ids {
-        // One that ended since, or is the host's own, has nothing to show.
-        if let Some(Container { ns: Some(ns), .. }) = Container::of_id(id, docker).await {
-            listed.extend(interfaces(id.short(), &ns).await?);
-        }
-    }
+    listed.extend(of_containers(ids, docker).await?);
     listed.extend(attached_by_cni(report));
     Ok(listed)
 }
 
 /// Containers of podman and others, whose namespaces only their engines know: as the router has them.
 fn attached_by_cni(report: &Report) -> Vec<Listed> {
-    let mut attached = BTreeMap::<&ContainerId, Vec<Cidr>>::new();
-    let by_cni = report.holders();
-    for holder in by_cni.filter(|holder| holder.container.as_str().starts_with(cni::PREFIX)) {
-        attached
-            .entry(&holder.container)
-            .or_default()
-            .push(holder.cidr);
-    }
+    let mut attached = held(report);
+    attached.retain(|id, _| id.as_str().starts_with(cni::PREFIX));
     let listed = attached.into_iter().filter_map(|(id, addresses)| {
         let has = |mac: &&Mac| {
             addresses
@@ -138,38 +136,24 @@ fn attached_by_cni(report: &Report) -> Vec<Listed> {
     listed.collect()
 }
 
-fn holders(report: &Report) -> BTreeSet<ContainerId> {
-    let holders = report.holders();
-    holders.map(|holder| holder.container.clone()).collect()
-}
-
 /// The host: its bridge has the address made from the router's name.
 fn host(report: &Report) -> Listed {
-    let exposed = report
-        .holders()
-        .filter(|holder| holder.container.as_str() == ContainerId::EXPOSE);
+    let exposed = held(report).remove(&ContainerId::expose());
     Listed {
         container: ContainerId::EXPOSE.to_owned(),
         mac: report.router.name.to_mac(),
-        addresses: exposed.map(|holder| holder.cidr).collect(),
+        addresses: exposed.unwrap_or_default(),
     }
 }
 
 async fn interfaces(container: &str, ns: &NetNs) -> anyhow::Result<Vec<Listed>> {
     let views = weft_net::attach::inspect(ns, IFNAME).await?;
-    let listed = |view: InterfaceView| {
-        let cidr = |(addr, prefix)| Cidr::new(addr, prefix);
-        Ok(Listed {
-            container: container.to_owned(),
-            mac: view.mac,
-            addresses: view
-                .addresses
-                .into_iter()
-                .map(cidr)
-                .collect::<Result<_, ParseCidrError>>()?,
-        })
+    let listed = |view: &InterfaceView| Listed {
+        container: container.to_owned(),
+        mac: view.mac,
+        addresses: addresses_of(view).collect(),
     };
-    views.into_iter().map(listed).collect()
+    Ok(views.iter().map(listed).collect())
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, bail, ensure};
-use weft_api::types::{AddName, RemoveNames};
 use weft_api::{Client, ContainerId};
 
+use crate::calls::{add_name, remove_names};
 use crate::{Container, DockerNames, Target};
 
 /// All names of a Docker container, with the domain behind: its name, its host name, its aliases,
@@ -75,12 +75,7 @@ pub async fn add(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
     let mut added = 0;
     for name in names {
         for addr in &addresses {
-            let record = AddName {
-                name: name.clone(),
-                container: id.clone(),
-                addr: *addr,
-            };
-            client.add_name(&record).await?;
+            add_name(client, &id, &name, *addr).await?;
             added += 1;
         }
     }
@@ -93,18 +88,13 @@ pub async fn remove(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
         Some(found) => found.id,
         None => ContainerId::external(),
     };
-    let filter = |addr| RemoveNames {
-        name: args.name.clone(),
-        container: Some(id.clone()),
-        addr,
-        ..RemoveNames::default()
-    };
+    let name = args.name.as_deref();
     if args.addresses.is_empty() {
-        return Ok(client.remove_names(&filter(None)).await?);
+        return Ok(remove_names(client, &id, name, None).await?);
     }
     let mut removed = 0;
     for addr in &args.addresses {
-        removed += client.remove_names(&filter(Some(*addr))).await?;
+        removed += remove_names(client, &id, name, Some(*addr)).await?;
     }
     Ok(removed)
 }
@@ -121,11 +111,7 @@ async fn addresses(
     id: &ContainerId,
     args: &NameArgs,
 ) -> anyhow::Result<Vec<IpAddr>> {
-    let Some(target) = args
-        .container
-        .as_ref()
-        .filter(|_| args.addresses.is_empty())
-    else {
+    let (Some(target), []) = (&args.container, &args.addresses[..]) else {
         return Ok(args.addresses.clone());
     };
     let held = client.addresses(id).await?;

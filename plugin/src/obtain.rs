@@ -57,24 +57,21 @@ impl<'a> Obtained<'a> {
     ) -> Result<(), ObtainError> {
         for wanted in or_default(specs).iter().copied() {
             let failed = |source| ObtainError::Call { wanted, source };
-            match wanted {
+            let subnets = match wanted {
                 AddressSpec::Exact(cidr) => {
                     let cidr = self.client.claim(self.id, cidr).await;
                     self.add(cidr.map_err(failed)?);
+                    continue;
                 }
-                AddressSpec::Subnet(subnet) => {
-                    let cidr = self.client.allocate(self.id, Some(subnet)).await;
-                    self.add(cidr.map_err(failed)?);
-                }
+                AddressSpec::Subnet(subnet) => vec![subnet],
                 AddressSpec::DefaultSubnet if network.pool.is_none() => {
                     return Err(ObtainError::NoAllocation(wanted));
                 }
-                AddressSpec::DefaultSubnet => {
-                    for subnet in usable_subnets(network, has_ipv6()) {
-                        let cidr = self.client.allocate(self.id, Some(subnet)).await;
-                        self.add(cidr.map_err(failed)?);
-                    }
-                }
+                AddressSpec::DefaultSubnet => usable_subnets(network, has_ipv6()),
+            };
+            for subnet in subnets {
+                let cidr = self.client.allocate(self.id, Some(subnet)).await;
+                self.add(cidr.map_err(failed)?);
             }
         }
         Ok(())

@@ -21,11 +21,12 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 use weft_api::report::Report;
 use weft_api::restart::SuspendNames;
-use weft_api::types::{RemoveNames, is_engine_id};
-use weft_api::{CallError, Cidr, Client, ContainerId};
+use weft_api::types::is_engine_id;
+use weft_api::{Cidr, Client, ContainerId};
 use weft_net::Netlink;
 
 use crate::attach::HOST_PREFIX;
+use crate::calls::{held, own_names, remove_names, unless_refused};
 use crate::docker::{Docker, Event, ListedContainer, NO_EVENTS};
 
 mod again;
@@ -200,9 +201,10 @@ impl Watch {
         let known: BTreeMap<_, _> = seen.iter().map(|c| (&c.id, c.running)).collect();
         let named = own_names(report).map(|name| &name.container);
         let named: BTreeSet<_> = named.filter(|id| is_dockers(id)).collect();
-        let held = held(report);
+        let mut held = held(report);
+        held.retain(|id, _| is_dockers(id));
         let mut suspects = BTreeMap::new();
-        let all: BTreeSet<&ContainerId> = named.iter().copied().chain(held.keys()).collect();
+        let all: BTreeSet<&ContainerId> = named.iter().chain(held.keys()).copied().collect();
         for id in all.into_iter().filter(|id| !attached.contains(id.as_str())) {
             let amiss = match (known.get(id), held.get(id)) {
                 (Some(true), Some(cidrs)) => Leftover::Loose(cidrs),
@@ -254,49 +256,12 @@ impl Watch {
                     container,
                     "the container was removed: its addresses and names are freed"
                 );
-                self.take_names(id).await?;
+                unless_refused(remove_names(&self.router, id, None, None).await.map(drop))?;
                 self.router.free_all(id).await?;
             }
         }
         Ok(())
     }
-
-    async fn take_names(&self, id: &ContainerId) -> Result<(), CallError> {
-        let names = RemoveNames {
-            container: Some(id.clone()),
-            ..RemoveNames::default()
-        };
-        unless_refused(self.router.remove_names(&names).await.map(drop))
-    }
-}
-
-/// Names may be switched off.
-fn unless_refused(done: Result<(), CallError>) -> Result<(), CallError> {
-    match done {
-        Err(CallError::Refused { .. }) => Ok(()),
-        done => done,
-    }
-}
-
-/// All names registered on this host.
-fn own_names(report: &Report) -> impl Iterator<Item = &weft_api::report::Name> {
-    let own = report.router.name;
-    let all = report.dns.iter().flat_map(|dns| &dns.entries);
-    all.filter(move |name| name.origin == own)
-}
-
-/// What each of Docker's containers holds.
-fn held(report: &Report) -> BTreeMap<ContainerId, Vec<Cidr>> {
-    let mut held: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for holder in report
-        .holders()
-        .filter(|holder| is_dockers(&holder.container))
-    {
-        held.entry(holder.container.clone())
-            .or_default()
-            .push(holder.cidr);
-    }
-    held
 }
 
 /// Whether an id has the form of Docker's. Other engines have such ids too.

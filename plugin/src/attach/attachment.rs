@@ -1,15 +1,11 @@
 //! One interface of a container, made in steps that can be taken back.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use weft_api::types::{AddName, Bind, JoinNetwork, Network, RemoveNames};
+use weft_api::types::{Bind, JoinNetwork, Network, RemoveNames};
 use weft_api::{CallError, Cidr, Client, ContainerId};
 use weft_net::attach::{
     AttachError as InterfaceError, AttachSpec, Attached as Interface, InterfaceView,
@@ -23,6 +19,7 @@ use super::binding::{plan_interface, register_binding};
 use super::error::AttachError;
 use super::ifname::{IFNAME, host_ifname, is_ifname};
 use crate::AddressSpec;
+use crate::calls::{add_name, own_names, remove_names};
 use crate::obtain::Obtained;
 
 /// A subnet, and by way of which neighbour it is reached.
@@ -156,8 +153,8 @@ impl<'a> Attachment<'a> {
         let held: Vec<Cidr> = held.copied().collect();
         let registered = self.register(&held).await;
         self.take_names(registered)?;
-        self.route().await;
         if self.wanted.network == NetworkKey::Default {
+            self.route().await;
             // The router goes on with it if this fails.
             let _ = self.client.reach_services(self.wanted.container).await;
         }
@@ -167,16 +164,11 @@ impl<'a> Attachment<'a> {
     /// Tells the router all about an interface before it is there. Until its policies are in force it must not be; they are
     /// when labels are told of an interface that is known.
     async fn announce(&mut self, binding: &Bind) -> Result<(), AttachError> {
-        let InterfaceRequest {
-            container,
-            engine_labels,
-            operator_labels,
-            ..
-        } = &self.wanted;
+        let wanted = &self.wanted;
         let enforced = async {
             let note = register_binding(self.client, binding).await;
-            let (engine, operator) = (engine_labels.clone(), operator_labels.clone());
-            let former = self.client.set_labels(container, engine, operator);
+            let (engine, operator) = (wanted.engine_labels.clone(), wanted.operator_labels.clone());
+            let former = self.client.set_labels(wanted.container, engine, operator);
             (note, former.await)
         };
         // Answers wait for the disk, these together.
@@ -184,7 +176,7 @@ impl<'a> Attachment<'a> {
         let ((note, former), registered) = tokio::join!(enforced, self.register(&fresh));
         self.notes.extend(note);
         if let Ok(former) = &former {
-            let is_other = operator_labels.is_some();
+            let is_other = wanted.operator_labels.is_some();
             self.former_labels = is_other.then(|| former.operator.clone());
         }
         let named = self.take_names(registered);
@@ -235,23 +227,14 @@ impl<'a> Attachment<'a> {
     /// Has the container use the gateways that are for it from its first packet on. The router looks after that later, and
     /// does it if it fails here.
     async fn route(&mut self) {
-        let InterfaceRequest {
-            container,
-            ns,
-            network,
-            ..
-        } = &self.wanted;
-        if *network != NetworkKey::Default {
-            return;
-        }
-        let Ok(found) = self.client.gateway_routes(container).await else {
+        let Ok(found) = self.client.gateway_routes(self.wanted.container).await else {
             return;
         };
         let routes = found.routes.iter();
         let routes = routes.map(|route| ((route.to.addr(), route.to.prefix()), route.via));
         let routes: Vec<_> = routes.collect();
         if !routes.is_empty()
-            && let Err(error) = gateway_routes::set(ns, &routes).await
+            && let Err(error) = gateway_routes::set(self.wanted.ns, &routes).await
         {
             let note = format!("the container does not use its gateway yet: {error}");
             self.notes.push(note);
@@ -275,18 +258,11 @@ impl<'a> Attachment<'a> {
     /// Two interfaces in one subnet, but on two networks, would leave one of them without use.
     fn refuse_same_subnet(&self, views: &[InterfaceView]) -> Result<(), AttachError> {
         let ours = views.iter().filter(|view| view.name.starts_with(IFNAME));
-        let of_view = |view: &InterfaceView| {
-            let addresses = view.addresses.iter();
-            addresses
-                .map(|(addr, prefix)| Cidr::of(*addr, *prefix))
-                .collect::<Vec<_>>()
-        };
-        let taken: Vec<Cidr> = ours.clone().flat_map(of_view).collect();
+        let taken: Vec<Cidr> = ours.clone().flat_map(addresses_of).collect();
         let others =
             |view: &&InterfaceView| is_ifname(&view.name) && view.name != self.wanted.ifname;
         for view in ours.filter(others) {
-            let there = of_view(view);
-            let meets = |wanted: &&Cidr| there.iter().any(|there| overlap(*there, **wanted));
+            let meets = |wanted: &&Cidr| addresses_of(view).any(|there| overlap(there, **wanted));
             if let Some(wanted) = self.addresses().iter().find(meets) {
                 return Err(AttachError::SameSubnet {
                     wanted: *wanted,
@@ -304,20 +280,14 @@ impl<'a> Attachment<'a> {
         is_new: bool,
         routes: Vec<Route>,
     ) -> Result<AttachSpec, AttachError> {
-        let InterfaceRequest {
-            container,
-            ns,
-            network,
-            ..
-        } = &self.wanted;
-        let pair = |cidr: &Cidr| (cidr.addr(), cidr.prefix());
-        let inode = inode(ns).map_err(AttachError::Namespace)?;
+        let container = self.wanted.container;
+        let inode = self.wanted.ns.inode().map_err(AttachError::Namespace)?;
         Ok(AttachSpec {
             bridge: self.network.bridge.clone(),
-            host_ifname: host_ifname(container, network, inode),
+            host_ifname: host_ifname(container, &self.wanted.network, inode),
             ifname: self.wanted.ifname.clone(),
             mac,
-            addresses: self.addresses().iter().map(pair).collect(),
+            addresses: pairs(self.addresses()),
             mtu: self.network.mtu.into(),
             trains: !self.network.fast,
             multicast_route: self.wanted.multicast_route,
@@ -352,7 +322,9 @@ impl<'a> Attachment<'a> {
             Names::AsBefore => Vec::new(),
         };
         let one = async |name: String| {
-            let done = self.register_one(&name, addresses).await;
+            let add =
+                |cidr: &Cidr| add_name(self.client, self.wanted.container, &name, cidr.addr());
+            let done = try_join_all(addresses.iter().map(add)).await.map(drop);
             (name, done)
         };
         join_all(names.into_iter().map(one)).await
@@ -364,61 +336,31 @@ impl<'a> Attachment<'a> {
             true => self.client.status().await.ok(),
             false => None,
         };
-        let names = report.into_iter().flat_map(|report| {
-            let entries = report.dns.into_iter().flat_map(|dns| dns.entries);
-            // Containers of other hosts may have the same id.
-            let own = entries.filter(move |entry| {
-                entry.origin == report.router.name && entry.container == *self.wanted.container
-            });
-            own.map(|entry| entry.name)
-        });
+        let own = report.iter().flat_map(own_names);
+        let its = own.filter(|entry| entry.container == *self.wanted.container);
+        let names = its.map(|entry| entry.name.clone());
         names.collect::<BTreeSet<_>>().into_iter().collect()
-    }
-
-    async fn register_one(&self, name: &str, addresses: &[Cidr]) -> Result<(), CallError> {
-        let add = async |cidr: &Cidr| {
-            let record = AddName {
-                name: name.to_owned(),
-                container: self.wanted.container.clone(),
-                addr: cidr.addr(),
-            };
-            self.client.add_name(&record).await
-        };
-        try_join_all(addresses.iter().map(add)).await.map(drop)
     }
 
     /// Takes back what was made, and nothing that was there before. Each step is tried whatever came of the others;
     /// what is left over for want of a router shows in `weft status ipam`.
     pub(crate) async fn undo(&self) {
+        let (wanted, container) = (&self.wanted, self.wanted.container);
         let fresh = self.obtained.fresh();
         for name in &self.names {
             for cidr in &fresh {
-                let filter = RemoveNames {
-                    name: Some(name.clone()),
-                    container: Some(self.wanted.container.clone()),
-                    addr: Some(cidr.addr()),
-                    ..RemoveNames::default()
-                };
-                let _ = self.client.remove_names(&filter).await;
+                let _ = remove_names(self.client, container, Some(name), Some(cidr.addr())).await;
             }
         }
-        let InterfaceRequest {
-            container,
-            ns,
-            network,
-            ifname,
-            ..
-        } = &self.wanted;
         if self.interface {
-            let pairs: Vec<(IpAddr, u8)> = fresh.iter().map(|c| (c.addr(), c.prefix())).collect();
-            let _ = weft_net::attach::detach(ns, ifname, Some(&pairs)).await;
+            let _ = weft_net::attach::detach(wanted.ns, &wanted.ifname, Some(&pairs(&fresh))).await;
         }
         if let Some(former) = self.former_labels.clone() {
             let _ = self.client.set_labels(container, None, Some(former)).await;
         }
         self.obtained.release().await;
         if self.joined {
-            let _ = self.client.leave_network(network, container).await;
+            let _ = self.client.leave_network(&wanted.network, container).await;
         }
     }
 }
@@ -441,6 +383,17 @@ async fn join(
     Ok((network, !was_there))
 }
 
+/// The addresses of an interface.
+pub(crate) fn addresses_of(view: &InterfaceView) -> impl Iterator<Item = Cidr> {
+    let addresses = view.addresses.iter();
+    addresses.map(|(addr, prefix)| Cidr::of(*addr, *prefix))
+}
+
+/// Addresses with their prefix lengths, as `weft_net` takes them.
+pub(crate) fn pairs(addresses: &[Cidr]) -> Vec<(IpAddr, u8)> {
+    addresses.iter().map(|c| (c.addr(), c.prefix())).collect()
+}
+
 /// Whether two addresses are in one subnet for either of them.
 pub(crate) fn overlap(one: Cidr, other: Cidr) -> bool {
     one.contains(other.addr()) || other.contains(one.addr())
@@ -452,12 +405,6 @@ fn free_subnet(taken: &[Cidr]) -> Cidr {
     let free = |subnet: &Cidr| !taken.iter().any(|taken| overlap(*taken, *subnet));
     let mut subnets = (50..=250).map(subnet);
     subnets.find(free).unwrap_or_else(|| subnet(50))
-}
-
-/// The number the kernel knows a namespace by.
-fn inode(ns: &NetNs) -> io::Result<u64> {
-    let file = File::from(ns.as_fd().try_clone_to_owned()?);
-    Ok(file.metadata()?.ino())
 }
 
 /// Never ends without a limit; else says what the limit was when it is over.

@@ -11,6 +11,8 @@ use weft_api::types::Bind;
 use weft_net::attach::InterfaceView;
 use weft_wire::MacAddr;
 
+use crate::calls::hint;
+
 /// A container's interface as it is before it is attached: its MAC and its addresses. One that is not
 /// there yet has none, and gets the MAC that is wanted, or one drawn at random.
 pub(crate) fn plan_interface(
@@ -30,8 +32,7 @@ pub(crate) fn plan_interface(
 /// Registers a binding with the router. What is wrong, if anything, comes back as a note.
 pub(crate) async fn register_binding(client: &Client, binding: &Bind) -> Option<String> {
     let error = client.bind(binding).await.err()?;
-    let hint = error.hint().map(|hint| format!(" ({hint})"));
-    let hint = hint.unwrap_or_default();
+    let hint = hint(&error);
     Some(format!(
         "other hosts do not know its MAC until it sends something: {error}{hint}"
     ))

@@ -1,7 +1,6 @@
 //! Containers on Docker's networks whose driver was another one until now: Weave Net's, whose networks this plugin
 //! serves where it is called so.
 
-use weft_api::types::Bind;
 use weft_api::{Cidr, Client};
 use weft_net::Netlink;
 use weft_wire::NetworkKey;
@@ -35,13 +34,8 @@ pub(crate) async fn adopt_endpoint(
     let addresses: Vec<String> = endpoint.addresses.iter().map(Cidr::to_string).collect();
     let note = format!("{} {}", endpoint.sandbox, addresses.join(" "));
     links.set_note(&host, &note).await?;
-    let binding = Bind {
-        container: driver::holder(&endpoint.id)?,
-        network: NetworkKey::Default,
-        mac: endpoint.mac,
-        port: host,
-        addresses: endpoint.addresses.iter().map(|cidr| cidr.addr()).collect(),
-    };
+    let (id, mac) = (&endpoint.id, endpoint.mac);
+    let binding = driver::binding(id, NetworkKey::Default, mac, &host, &endpoint.addresses)?;
     // Others learn where it is from what it sends, if not from this.
     let _ = register_binding(router, &binding).await;
     Ok(true)

@@ -17,9 +17,9 @@ use weft_wire::{MacAddr, NetworkKey};
 use super::link::Ends;
 use super::network_options::{NetworkOptions, user};
 use super::pool::Space;
-use super::protocol::{CreateEndpoint, CreateNetwork, Interface, OfEndpoint, OfNetwork};
+use super::protocol::{CreateEndpoint, CreateNetwork, OfEndpoint, OfNetwork};
 use super::{Plugin, PluginError, Role};
-use crate::attach::{IFNAME, is_ifname, overlap, register_binding};
+use crate::attach::{IFNAME, addresses_of, is_ifname, overlap, register_binding};
 use crate::docker::ENDPOINT_PREFIX;
 
 /// Multicast, to which a container on weft gets a route.
@@ -97,19 +97,14 @@ impl Plugin {
                 .parse()
                 .map_err(|_| PluginError::Mac(given.to_owned()))?,
         };
-        let binding = binding(asked, mac, &ends, network.key.clone())?;
+        let addresses = [&asked.interface.address, &asked.interface.address_ipv6];
+        let addresses: Vec<Cidr> = addresses.iter().flat_map(|text| text.parse()).collect();
+        let binding = binding(&asked.endpoint, network.key, mac, &ends.host, &addresses)?;
         if let Some(note) = register_binding(&self.router, &binding).await {
             warn!(endpoint = asked.endpoint, "{note}");
         }
         // Docker tells what its labels are once it runs; until then every policy isolates it.
         router.set_labels(&binding.container, None, None).await?;
-        let Interface {
-            address,
-            address_ipv6,
-            ..
-        } = &asked.interface;
-        let addresses = [address, address_ipv6].into_iter();
-        let addresses: Vec<Cidr> = addresses.filter_map(|text| text.parse().ok()).collect();
         ends.make(&network.bridge, network.mtu, mac, &addresses)
             .await?;
         // Only what dockerd left to us.
@@ -169,10 +164,8 @@ async fn interfaces(sandbox: &str) -> Vec<InterfaceView> {
 /// dockerd would refuse the route to a subnet that an attached container is in, and not say why.
 fn refuse_same_subnet(others: &[InterfaceView], addresses: &[Cidr]) -> Result<(), PluginError> {
     let attached = others.iter().filter(|view| is_ifname(&view.name));
-    let has = attached.flat_map(|view| &view.addresses);
-    let mut has = has.map(|(addr, prefix)| Cidr::of(*addr, *prefix));
     let is_same = |has: &Cidr| addresses.iter().any(|wanted| overlap(*has, *wanted));
-    match has.find(is_same) {
+    match attached.flat_map(addresses_of).find(is_same) {
         Some(has) => Err(PluginError::SameSubnet(has)),
         None => Ok(()),
     }
@@ -184,27 +177,25 @@ fn on_link(network: Ipv4Addr, prefix: u8) -> Value {
 }
 
 /// The id under which the router knows an endpoint's interface.
-pub(super) fn holder(endpoint: &str) -> Result<ContainerId, PluginError> {
+fn holder(endpoint: &str) -> Result<ContainerId, PluginError> {
     let id = ContainerId::new(format!("{ENDPOINT_PREFIX}{endpoint}"));
     id.map_err(|_| PluginError::Endpoint(endpoint.to_owned()))
 }
 
 /// What the endpoint's interface will be like.
-fn binding(
-    asked: &CreateEndpoint,
-    mac: MacAddr,
-    ends: &Ends,
+pub(super) fn binding(
+    endpoint: &str,
     network: NetworkKey,
+    mac: MacAddr,
+    port: &str,
+    addresses: &[Cidr],
 ) -> Result<Bind, PluginError> {
-    let interface = &asked.interface;
-    let addresses = [&interface.address, &interface.address_ipv6];
-    let addresses = addresses.into_iter().filter_map(|text| text.parse().ok());
     Ok(Bind {
-        container: holder(&asked.endpoint)?,
+        container: holder(endpoint)?,
         network,
         mac,
-        port: ends.host.clone(),
-        addresses: addresses.map(|cidr: Cidr| cidr.addr()).collect(),
+        port: port.to_owned(),
+        addresses: addresses.iter().map(|cidr| cidr.addr()).collect(),
     })
 }
 

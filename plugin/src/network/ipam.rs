@@ -20,6 +20,7 @@ use weft_api::{CallError, Cidr, Client, ContainerId};
 use super::pool::{Pool, Space};
 use super::protocol::{ReleasePool, RequestAddress, RequestPool};
 use super::{HOLDER_PREFIX, PART, Plugin, PluginError, RESERVED_PREFIX, Role, SWARM_PREFIX};
+use crate::calls::unless_not_found;
 
 /// The longest time in which dockerd creates a network; it needs far less between its calls.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,7 +39,7 @@ impl Plugin {
         let range = Some(asked.sub_pool.as_str()).filter(|text| !text.is_empty());
         let range = range.map(str::parse).transpose();
         let range = range.map_err(anyhow::Error::from)?;
-        let pool = Pool::new(space, subnet, range, random()?)?;
+        let pool = Pool::new(space, subnet, range, getrandom::u32()?)?;
         let pool_id = pool.to_string();
         self.begin_making(&pool_id);
         Ok(json!({ "PoolID": pool_id, "Pool": subnet.to_string(), "Data": {} }))
@@ -91,12 +92,8 @@ impl Plugin {
         let router = self.router().await?;
         let holders = router.holders(addr).await?;
         for holder in holders.iter().filter(|id| is_ours(id)) {
-            if self.keeps(router, holder, addr).await? {
-                continue;
-            }
-            match router.free(holder, addr).await {
-                Err(error) if !error.is_not_found() => return Err(error.into()),
-                Ok(()) | Err(_) => {}
+            if !self.keeps(router, holder, addr).await? {
+                unless_not_found(router.free(holder, addr).await)?;
             }
         }
         Ok(())
@@ -242,9 +239,7 @@ pub(super) struct Holder<'a> {
 
 impl<'a> Holder<'a> {
     pub(super) fn new(router: &'a Client, prefix: &str) -> Result<Self, PluginError> {
-        let mut number = [0; 8];
-        getrandom::fill(&mut number)?;
-        let id = format!("{prefix}{:016x}", u64::from_be_bytes(number));
+        let id = format!("{prefix}{:016x}", getrandom::u64()?);
         // Such an id is short and has no blanks.
         let id = ContainerId::new(id).unwrap_or_else(|_| ContainerId::external());
         Ok(Self {
@@ -279,10 +274,4 @@ fn chosen(text: &str) -> Result<Option<IpAddr>, PluginError> {
     parsed
         .map(Some)
         .map_err(|_| PluginError::Address(text.to_owned()))
-}
-
-fn random() -> Result<u32, PluginError> {
-    let mut number = [0; 4];
-    getrandom::fill(&mut number)?;
-    Ok(u32::from_be_bytes(number))
 }

@@ -18,7 +18,7 @@ use weft_net::{Netlink, NetlinkError};
 use weft_wire::MacAddr;
 
 use super::PluginError;
-use crate::attach::HOST_PREFIX;
+use crate::attach::{HOST_PREFIX, pairs};
 
 /// What the container's ends begin with while they are on the host.
 const GUEST_PREFIX: &str = "weftpg";
@@ -61,9 +61,15 @@ impl Ends {
         links.del_link(&self.host).await?;
         links.add_veth(&self.host, &self.guest).await?;
         let done = async {
-            self.configure(&links, bridge, mtu, addresses).await?;
-            let pairs: Vec<_> = addresses.iter().map(|c| (c.addr(), c.prefix())).collect();
-            expect_addresses(&links, &self.guest, mac, mtu.into(), &pairs).await?;
+            let texts: Vec<String> = addresses.iter().map(Cidr::to_string).collect();
+            links.set_note(&self.host, &texts.join(" ")).await?;
+            for end in [&self.host, &self.guest] {
+                links.set_mtu(end, mtu.into()).await?;
+            }
+            links.set_no_own_addresses(&self.host).await?;
+            links.set_master(&self.host, bridge).await?;
+            links.set_up(&self.host).await?;
+            expect_addresses(&links, &self.guest, mac, mtu.into(), &pairs(addresses)).await?;
             fdb_keep(&links, mac, &self.host).await
         };
         let done = done.await;
@@ -72,23 +78,6 @@ impl Ends {
             let _ = links.del_link(&self.host).await;
         }
         Ok(done?)
-    }
-
-    async fn configure(
-        &self,
-        links: &Netlink,
-        bridge: &str,
-        mtu: u16,
-        addresses: &[Cidr],
-    ) -> Result<(), NetlinkError> {
-        let texts: Vec<String> = addresses.iter().map(Cidr::to_string).collect();
-        links.set_note(&self.host, &texts.join(" ")).await?;
-        for end in [&self.host, &self.guest] {
-            links.set_mtu(end, mtu.into()).await?;
-        }
-        links.set_no_own_addresses(&self.host).await?;
-        links.set_master(&self.host, bridge).await?;
-        links.set_up(&self.host).await
     }
 
     /// Notes whose interface it becomes, by the container's sandbox; says whether that has another one of

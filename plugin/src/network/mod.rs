@@ -44,6 +44,8 @@ use tokio::time::timeout;
 use weft_api::{CallError, Client};
 use weft_net::NetlinkError;
 
+use crate::calls::hint;
+
 pub(crate) use adopt::adopt_endpoint;
 pub use docker_network::{DOCKER_NETWORK, remove_docker_network};
 use kept_addresses::KeptAddresses;
@@ -175,12 +177,6 @@ pub(crate) enum PluginError {
     Mac(String),
     #[error("weft: the system gives no random numbers: {0}")]
     Random(#[from] getrandom::Error),
-}
-
-fn hint(error: &CallError) -> String {
-    error
-        .hint()
-        .map_or_else(String::new, |hint| format!(" ({hint})"))
 }
 
 impl Plugin {

@@ -24,6 +24,7 @@ use super::docker_network::{passes, put_right};
 use super::kept_addresses::Daemon;
 use super::link::addresses_in_use;
 use super::{HOLDER_PREFIX, Plugin, known};
+use crate::calls::unless_not_found;
 use crate::docker::{Docker, DockerError, Event, NO_EVENTS};
 
 /// A call of our own: answered when Docker's network was looked at, and made if it could be.
@@ -147,7 +148,12 @@ impl Upkeep<'_> {
     }
 
     async fn look_at_all(&mut self, docker: &Docker) {
-        match self.try_to_look_at_all(docker).await {
+        let looked = async {
+            self.unknown = known::look(docker, &self.plugin.router, &self.unknown).await?;
+            self.suspects = look(self.plugin, docker, &self.suspects).await?;
+            anyhow::Ok(())
+        };
+        match looked.await {
             Ok(()) => self.next = Instant::now() + CHECK_INTERVAL,
             // Nobody to ask, nothing to find out: what was suspected is suspected anew.
             Err(error) => {
@@ -157,12 +163,6 @@ impl Upkeep<'_> {
                 self.next = Instant::now() + RETRY;
             }
         }
-    }
-
-    async fn try_to_look_at_all(&mut self, docker: &Docker) -> anyhow::Result<()> {
-        self.unknown = known::look(docker, &self.plugin.router, &self.unknown).await?;
-        self.suspects = look(self.plugin, docker, &self.suspects).await?;
-        Ok(())
     }
 
     /// Says once why the network is not there.
@@ -210,10 +210,7 @@ pub(super) async fn free_unused(
             continue;
         }
         warn!(%addr, "no interface has the address Docker asked for: it is freed");
-        match plugin.router.free(&id, addr).await {
-            Err(error) if !error.is_not_found() => return Err(error.into()),
-            Ok(()) | Err(_) => {}
-        }
+        unless_not_found(plugin.router.free(&id, addr).await)?;
     }
     Ok(left)
 }

@@ -15,12 +15,13 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use weft_api::restart::SuspendNames;
-use weft_api::{CallError, Client, ContainerId, routes};
+use weft_api::{Client, ContainerId, routes};
 
 use super::bundle::{ATTACH, Bundle, FREE};
 use super::joining::{State, attach_container, call, is_absence};
 use super::late;
 use super::record::Record;
+use crate::calls::{hint, unless_refused};
 use crate::names::of_container;
 
 /// Runs a hook; the arguments are which, and the router's socket if it is not the usual one.
@@ -29,8 +30,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // What the router says can be done about it.
-            let hint = call(&error).and_then(CallError::hint);
-            let hint = hint.map(|hint| format!(" ({hint})"));
+            let hint = call(&error).map(hint);
             let _ = writeln!(io::stderr(), "weft: {error}{}", hint.unwrap_or_default());
             ExitCode::FAILURE
         }
@@ -99,14 +99,8 @@ async fn free(client: &Client, state: State) -> anyhow::Result<()> {
     let names = SuspendNames {
         of_engine: of_engine.unwrap_or_default(),
     };
-    match client.suspend_names(&container, &names).await {
-        Ok(()) | Err(CallError::Refused { .. }) => {}
-        Err(error) => return Err(error.into()),
-    }
-    match client.unbind(&container).await {
-        Ok(()) | Err(CallError::Refused { .. }) => {}
-        Err(error) => return Err(error.into()),
-    }
+    unless_refused(client.suspend_names(&container, &names).await)?;
+    unless_refused(client.unbind(&container).await)?;
     // Of a container nobody else keeps a record of, nobody will tell us that it is gone.
     if record.is_none_or(|record| record.auto_remove) {
         client.free_all(&container).await?;
@@ -126,6 +120,7 @@ mod tests {
     use std::fs;
 
     use serde_json::json;
+    use weft_api::CallError;
     use weft_api::types::AddName;
 
     use super::super::files::{HOSTS, RESOLV_CONF};

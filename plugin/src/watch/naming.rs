@@ -9,11 +9,10 @@ use std::net::IpAddr;
 
 use tracing::warn;
 use weft_api::service::HEALTH_LABEL;
-use weft_api::types::{AddName, RemoveNames};
 use weft_api::{CallError, Client, ContainerId, Report};
 
-use super::own_names;
 use crate::DockerNames;
+use crate::calls::{add_name, own_names, remove_names};
 use crate::docker::{Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer};
 use crate::names::of_container;
 use crate::network::host_end;
@@ -196,23 +195,12 @@ impl Naming {
         registered: &BTreeSet<Record>,
     ) -> anyhow::Result<()> {
         for gone in registered.difference(wanted) {
-            let filter = RemoveNames {
-                name: Some(gone.name.clone()),
-                container: Some(gone.holder.clone()),
-                addr: Some(gone.addr),
-                ..RemoveNames::default()
-            };
-            router.remove_names(&filter).await?;
+            remove_names(router, &gone.holder, Some(&gone.name), Some(gone.addr)).await?;
         }
         self.refused
             .retain(|name| wanted.iter().any(|record| record.name == *name));
         for new in wanted.difference(registered) {
-            let record = AddName {
-                name: new.name.clone(),
-                container: new.holder.clone(),
-                addr: new.addr,
-            };
-            match router.add_name(&record).await {
+            match add_name(router, &new.holder, &new.name, new.addr).await {
                 // What Docker allows is not always a name.
                 Err(CallError::Refused { refusal, .. }) => {
                     if self.refused.insert(new.name.clone()) {
