@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -31,6 +31,7 @@ use weft_kubernetes::{
 use weft_policy::Labels;
 
 use crate::event::{Failure, Input, Reply, Request};
+use crate::executor;
 pub(crate) use departed::departed;
 pub(crate) use pod::PodRef;
 use view::Mirrored;
@@ -73,7 +74,7 @@ impl Kubernetes {
         } = config;
         let client = Client::new(account);
         let (sender, view) = watch::channel(kept::load(&state_dir));
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let runtime = executor::new()?;
         let thread = runtime.handle().clone();
         let sender = Arc::new(sender);
         let own_pods = format!("fieldSelector=spec.nodeName%3D{node}");

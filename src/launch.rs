@@ -25,6 +25,7 @@ use weft_wire::{PeerName, PeerUid};
 
 use crate::config::{Config, Run};
 use crate::docker_sockets::DockerSockets;
+use crate::executor::block_on;
 use crate::log::{self, Log};
 use crate::program::{ReadAgain, hide_password, same_again};
 use crate::start::{self, AlreadyRunning};
@@ -76,7 +77,7 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
     }
     warnings.iter().for_each(|warning| tell(warning));
     let report = in_background(global, args, password.as_ref())?;
-    until_done(DockerSockets::expected(args, &global.socket).network());
+    let _ = block_on(DockerSockets::expected(args, &global.socket).network());
     if let Some(kept) = &report.copied_state {
         tell(&format!(
             "the state found here is another host's, copied with its disk: this is a new peer that owns nothing. The copy is kept as {kept}."
@@ -107,14 +108,7 @@ fn check(global: &GlobalArgs, args: &LaunchArgs, password: bool) -> anyhow::Resu
 }
 
 fn running(global: &GlobalArgs) -> Option<Report> {
-    until_done(Client::new(&global.socket).status())?.ok()
-}
-
-fn until_done<T>(work: impl Future<Output = T>) -> Option<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    Some(runtime.ok()?.block_on(work))
+    block_on(Client::new(&global.socket).status()).ok()?.ok()
 }
 
 fn in_background(

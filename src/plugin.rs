@@ -37,8 +37,8 @@ use weft_plugin::network::{self, Plugin, Role};
 use weft_plugin::proxy::own_socket;
 use weft_plugin::watch;
 
-use crate::log;
 use crate::program::companion;
+use crate::{executor, log};
 
 /// Serve Docker's network plugin `weft`
 ///
@@ -70,10 +70,7 @@ pub struct PluginArgs {
 /// The socket cannot be made.
 pub fn run(socket: &Path, args: &PluginArgs) -> anyhow::Result<()> {
     log::begin_on_stderr(args.log_level);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(serve(socket, args))
+    executor::block_on(serve(socket, args))?
 }
 
 async fn serve(socket: &Path, args: &PluginArgs) -> anyhow::Result<()> {

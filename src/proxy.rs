@@ -28,8 +28,8 @@ use weft_plugin::proxy::{
 };
 use weft_plugin::runtime::late::is_any_left;
 
-use crate::log;
 use crate::program::companion;
+use crate::{executor, log};
 
 /// Runs `weft proxy` until it is told to end.
 ///
@@ -39,10 +39,7 @@ pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<u8> {
     log::begin_on_stderr(LogLevel::Info);
     let daemon: Daemon = args.docker.parse()?;
     let socket = socket_beside(&global.socket);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(async {
+    executor::new()?.block_on(async {
         let docker = daemon.0.clone();
         let take = || Place::take(&socket, &docker);
         let place = take()?;

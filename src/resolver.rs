@@ -38,6 +38,7 @@ use self::places::{Found, Places};
 pub(crate) use self::places::{Plan, Reach};
 use self::service::{MAX_MESSAGE, Service, read_message, write_message};
 use crate::config::DnsConfig;
+use crate::executor;
 
 /// The running service; it ends when this is dropped.
 #[derive(Debug)]
@@ -61,10 +62,7 @@ impl Resolver {
         let (started, outcome) = mpsc::channel();
         let of_thread = service.clone();
         let run = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build();
-            let runtime = match runtime {
+            let runtime = match executor::new() {
                 Ok(runtime) => runtime,
                 Err(error) => return drop(started.send(Err(StartError::Thread(error)))),
             };

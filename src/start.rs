@@ -42,7 +42,7 @@ use crate::runtime_files::RuntimeFiles;
 use crate::state::{Launched, Links, PoolState, State, StateError, Store, Writer};
 use crate::status_page::flows::RecentFlows;
 use crate::vxlan::HostVxlan;
-use crate::{http, log, plugin, proxy, run, status_page, streams};
+use crate::{executor, http, log, plugin, proxy, run, status_page, streams};
 use weft_dataplane::{DataPlane, Forwarding};
 
 /// Inputs that may wait for the node; a sender waits when there are more.
@@ -67,9 +67,7 @@ pub fn run(
             "weft needs the right to change the network (CAP_NET_ADMIN): run it as root, or give the container `--cap-add NET_ADMIN`"
         );
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = executor::new()?;
     let done = runtime.block_on(async {
         let (node, files) = start(args, socket, password, read_again).await?;
         if let Err(error) = weft_net::priority::raise_control() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
+use tokio::time::timeout;
 use weft_api::Client;
 use weft_cli::typed::DEFAULT_STATE_DIR;
 use weft_cli::{GlobalArgs, Output};
@@ -12,6 +13,7 @@ use weft_cli::{GlobalArgs, Output};
 use super::draft::{self, LeaveOut, Nicknames};
 use super::store::{look, parse};
 use super::{State, StateError, Store, check, editor};
+use crate::executor::block_on;
 use crate::run::unix_seconds;
 
 /// How long a router may take to say what peers are called.
@@ -157,15 +159,9 @@ fn is_meant(before: Option<&State>, after: &State, output: &mut Output) -> bool 
 /// What peers are called: by the router if it runs, else as far as it is kept.
 fn nicknames(state: &State, socket: &Path) -> Nicknames {
     let mut nicknames = nicknames_kept(state);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let report = runtime.ok().and_then(|runtime| {
-        let client = Client::new(socket);
-        let report =
-            runtime.block_on(async { tokio::time::timeout(ANSWER_TIMEOUT, client.status()).await });
-        report.ok()?.ok()
-    });
+    let client = Client::new(socket);
+    let asked = block_on(async { timeout(ANSWER_TIMEOUT, client.status()).await });
+    let report = asked.ok().and_then(|answer| answer.ok()?.ok());
     let peers = report.into_iter().flat_map(|report| report.router.peers);
     nicknames.extend(peers.map(|peer| (peer.name, peer.nickname)));
     nicknames

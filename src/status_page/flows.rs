@@ -12,6 +12,8 @@ use weft_api::Client;
 use weft_cli::watch::{FlowRecord, WatchArgs, watch};
 use weft_cli::with_causes;
 
+use crate::executor;
+
 /// How many are kept: `ROWS` in the page.
 const MAX_FLOWS: usize = 200;
 /// The watch ends this long after the last request.
@@ -93,8 +95,7 @@ impl RecentFlows {
             }
         };
         let all = WatchArgs::default();
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        runtime.enable_all().build()?.block_on(async {
+        executor::new()?.block_on(async {
             tokio::select! {
                 ended = watch(&self.router, &all, keep) => ended,
                 () = idle => Ok(()),
