@@ -1,31 +1,15 @@
 //! What shells and `man` know of the command line, made from its definition.
 
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use clap::{Args, Command};
+use clap::Command;
 use clap_complete::Shell;
 
-/// Arguments of `completion`.
-#[derive(Debug, Args)]
-pub(crate) struct CompletionArgs {
-    /// Which shell is to complete weft's commands
-    #[arg(value_name = "SHELL")]
-    shell: Shell,
-}
-
-/// Arguments of `man-pages`.
-#[derive(Debug, Args)]
-pub(crate) struct ManArgs {
-    /// Where to put the pages, one for each command
-    #[arg(value_name = "DIR")]
-    to: PathBuf,
-}
-
 /// Prints what a shell is to read.
-pub(crate) fn complete(args: &CompletionArgs, mut command: Command) -> io::Result<()> {
+pub(crate) fn complete(shell: Shell, mut command: Command) -> io::Result<()> {
     let mut text = Vec::new();
-    clap_complete::generate(args.shell, &mut command, "weft", &mut text);
+    clap_complete::generate(shell, &mut command, "weft", &mut text);
     match io::stdout().write_all(&text) {
         // A reader that goes away early has seen what it wanted.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -34,9 +18,9 @@ pub(crate) fn complete(args: &CompletionArgs, mut command: Command) -> io::Resul
 }
 
 /// Writes `weft.1`, `weft-launch.1` and so on.
-pub(crate) fn pages(args: &ManArgs, command: Command) -> io::Result<()> {
-    std::fs::create_dir_all(&args.to)?;
-    clap_mangen::generate_to(command, Path::new(&args.to))
+pub(crate) fn pages(to: &Path, command: Command) -> io::Result<()> {
+    std::fs::create_dir_all(to)?;
+    clap_mangen::generate_to(command, to)
 }
 
 #[cfg(test)]
@@ -56,7 +40,7 @@ mod tests {
         }
         let dir = tempfile::TempDir::new().unwrap();
         let to = dir.path().join("man1");
-        pages(&ManArgs { to: to.clone() }, Weft::command()).unwrap();
+        pages(&to, Weft::command()).unwrap();
         let page = std::fs::read_to_string(to.join("weft-launch.1")).unwrap();
         assert!(page.contains("trusted"), "{page}");
         assert!(to.join("weft.1").exists());

@@ -42,7 +42,7 @@ const LAST_WORDS: &str = "weft: error: ";
 ///
 /// # Errors
 /// The arguments are wrong, a router runs already ([`AlreadyRunning`]), or the router did not come up.
-pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> anyhow::Result<u8> {
+pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> anyhow::Result<()> {
     hide_password(args)?;
     let password = args.identity.password()?;
     check(global, args, password.is_some())?;
@@ -73,7 +73,7 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
         warnings.iter().for_each(|warning| warn!("{warning}"));
         let done = start::run(args, &global.socket, password.as_ref(), read_again);
         log::flush();
-        return done.map(|()| exit::OK);
+        return done;
     }
     warnings.iter().for_each(|warning| tell(warning));
     let report = in_background(global, args, password.as_ref())?;
@@ -92,7 +92,7 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
         ));
     }
     say(global, &report.router.name);
-    Ok(exit::OK)
+    Ok(())
 }
 
 /// Finds what is wrong with the arguments now, where the caller sees it.

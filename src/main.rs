@@ -7,10 +7,11 @@ mod completion;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use clap_complete::Shell;
 use weft::state::command::{self as state, StateArgs};
 use weft::{launch, plugin, proxy, start};
 use weft_cli::{
@@ -47,10 +48,18 @@ enum Command {
     Plugin(plugin::PluginArgs),
     State(StateArgs),
     /// Print what has a shell complete weft's commands: `source <(weft completion bash)`
-    Completion(completion::CompletionArgs),
+    Completion {
+        /// Which shell is to complete weft's commands
+        #[arg(value_name = "SHELL")]
+        shell: Shell,
+    },
     /// Write manual pages, as packages have them
     #[command(hide = true)]
-    ManPages(completion::ManArgs),
+    ManPages {
+        /// Where to put the pages, one for each command
+        #[arg(value_name = "DIR")]
+        to: PathBuf,
+    },
 }
 
 fn main() -> ExitCode {
@@ -70,16 +79,14 @@ fn main() -> ExitCode {
     let done = match command {
         Command::Lab(args) => return weft_lab::run(args),
         Command::Client(command) => return weft_cli::run(command, &global),
-        Command::Plugin(args) => plugin::run(&global.socket, &args).map(|()| exit::OK),
+        Command::Plugin(args) => plugin::run(&global.socket, &args),
         Command::Proxy(args) => proxy::run(&global, &args),
-        Command::State(args) => state::run(&global, &args).map(|()| exit::OK),
-        Command::Completion(args) => {
-            let done = completion::complete(&args, Weft::command());
-            done.map(|()| exit::OK).map_err(Into::into)
+        Command::State(args) => state::run(&global, &args),
+        Command::Completion { shell } => {
+            completion::complete(shell, Weft::command()).map_err(Into::into)
         }
-        Command::ManPages(args) => {
-            let done = completion::pages(&args, examples::add(Weft::command()));
-            done.map(|()| exit::OK).map_err(Into::into)
+        Command::ManPages { to } => {
+            completion::pages(&to, examples::add(Weft::command())).map_err(Into::into)
         }
         Command::Launch(mut args) => {
             say(&global, &unused(&args, &asked.variables));
@@ -95,19 +102,14 @@ fn main() -> ExitCode {
             launched
         }
     };
-    match done {
-        Ok(code) => code.into(),
-        Err(error) => {
-            let text = asked.variables.named(&with_causes(&error));
-            Output::new(global.json).error(&text, None);
-            let running = error.is::<start::AlreadyRunning>();
-            if running {
-                exit::ALREADY_RUNNING
-            } else {
-                exit::ERROR
-            }
-            .into()
-        }
+    let Err(error) = done else {
+        return exit::OK.into();
+    };
+    let text = asked.variables.named(&with_causes(&error));
+    Output::new(global.json).error(&text, None);
+    match error.is::<start::AlreadyRunning>() {
+        true => exit::ALREADY_RUNNING.into(),
+        false => exit::ERROR.into(),
     }
 }
 

@@ -20,7 +20,7 @@ use tracing::{info, warn};
 use weft_api::Client;
 use weft_cli::launch::{HostArgs, LogLevel};
 use weft_cli::weave::ProxyFlags;
-use weft_cli::{GlobalArgs, ProxyArgs, exit};
+use weft_cli::{GlobalArgs, ProxyArgs};
 use weft_plugin::proxy::held_socket::HeldSocket;
 use weft_plugin::proxy::place::{self, Place};
 use weft_plugin::proxy::{
@@ -35,7 +35,7 @@ use crate::{executor, log};
 ///
 /// # Errors
 /// Its socket cannot be had, or dockerd's address is none.
-pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<u8> {
+pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
     log::begin_on_stderr(LogLevel::Info);
     let daemon: Daemon = args.docker.parse()?;
     let socket = socket_beside(&global.socket);
@@ -74,7 +74,7 @@ pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<u8> {
             _ = stop.recv() => {}
             _ = interrupt.recv() => {}
         }
-        Ok(exit::OK)
+        Ok(())
     })
 }
 
