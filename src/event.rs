@@ -85,9 +85,19 @@ pub(crate) enum Request {
     SetLabels(ContainerId, policy::SetLabels, Reply<policy::FormerLabels>),
     /// The same for a pod, when it is known what the API server says of it.
     SetPodLabels(ContainerId, policy::SetLabels, Reply<policy::FormerLabels>),
-    Gateway(GatewayRequest),
-    Service(ServiceRequest),
-    Restart(RestartRequest),
+    Gateways(Reply<GatewayView>),
+    ApplyGateway(Gateway, Reply<()>),
+    RemoveGateway(String, Reply<()>),
+    /// The routes of a container by way of gateways.
+    GatewayRoutes(ContainerId, Reply<gateway::GatewayRoutes>),
+    Services(Reply<ServiceView>),
+    ApplyService(Service, Reply<()>),
+    RemoveService(String, Reply<()>),
+    /// Whether a container of this host reaches services.
+    IsServiceClient(ContainerId, Reply<bool>),
+    Attachments(ContainerId, Reply<restart::Attachments>),
+    KeepAttachment(ContainerId, restart::Attachment, Reply<()>),
+    SuspendNames(ContainerId, restart::SuspendNames, Reply<()>),
     Connect(api::Connect, Reply<()>),
     Forget(api::Forget, Reply<()>),
     ResetPrepare(Reply<api::HandedOver>),
@@ -110,34 +120,6 @@ pub(crate) enum Request {
     Unbind(ContainerId, Reply<()>),
     Expose(api::Expose, Reply<()>),
     Hide(Cidr, Reply<()>),
-}
-
-/// What is asked about gateways.
-#[derive(Debug)]
-pub(crate) enum GatewayRequest {
-    All(Reply<GatewayView>),
-    Apply(Gateway, Reply<()>),
-    Remove(String, Reply<()>),
-    /// The routes of a container by way of gateways.
-    Routes(ContainerId, Reply<gateway::GatewayRoutes>),
-}
-
-/// What is asked about services.
-#[derive(Debug)]
-pub(crate) enum ServiceRequest {
-    All(Reply<ServiceView>),
-    Apply(Service, Reply<()>),
-    Remove(String, Reply<()>),
-    /// Whether a container of this host reaches services.
-    IsClient(ContainerId, Reply<bool>),
-}
-
-/// What is asked about containers that start again.
-#[derive(Debug)]
-pub(crate) enum RestartRequest {
-    Attachments(ContainerId, Reply<restart::Attachments>),
-    Keep(ContainerId, restart::Attachment, Reply<()>),
-    SuspendNames(ContainerId, restart::SuspendNames, Reply<()>),
 }
 
 /// The policies that hold, and the containers that they may be about.

@@ -7,7 +7,6 @@
 mod gateways;
 mod inner_addresses;
 mod policies;
-mod restarts;
 mod services;
 pub(crate) mod weave;
 
@@ -161,6 +160,11 @@ fn control(node: Node) -> Router {
     let find_name = ask(|Segment(name), reply| Request::FindName(name, reply));
     let bind = ask(|Body(body), reply| Request::Bind(body, reply));
     let unbind = ask(|Body::<api::Unbind>(body), reply| Request::Unbind(body.container, reply));
+    let attachments = ask(|Segment(container), reply| Request::Attachments(container, reply));
+    let keep_attachment =
+        ask(|(Segment(id), Body(body)), reply| Request::KeepAttachment(id, body, reply));
+    let suspend_names =
+        ask(|(Segment(id), Body(body)), reply| Request::SuspendNames(id, body, reply));
     let expose = ask(|Body(body), reply| Request::Expose(body, reply));
     let hide = ask(|Body::<api::Hide>(body), reply| Request::Hide(body.cidr, reply));
     readable()
@@ -172,7 +176,8 @@ fn control(node: Node) -> Router {
         .merge(policies::routes())
         .merge(gateways::routes())
         .merge(services::routes())
-        .merge(restarts::routes())
+        .route(routes::ATTACHMENTS, get(attachments).put(keep_attachment))
+        .route(routes::NAMES, delete(suspend_names))
         .route(routes::SETTINGS, get(settings))
         .route(routes::SETTING, put(change_setting))
         .route(routes::LOG_LEVEL, put(set_log_level))

@@ -12,11 +12,11 @@ use weft_gateway::{Gateway, GatewayError, check};
 
 use super::inner_addresses::inner_address;
 use super::{Answer, Body, Node, Segment, ask};
-use crate::event::{Failure, GatewayRequest, GatewayState, GatewayView, Request};
+use crate::event::{Failure, GatewayState, GatewayView, Request};
 use crate::node::gateway_holder;
 
 pub(super) fn routes() -> Router<Node> {
-    let remove = ask(|Segment(name), reply| Request::Gateway(GatewayRequest::Remove(name, reply)));
+    let remove = ask(|Segment(name), reply| Request::RemoveGateway(name, reply));
     Router::new()
         .route(routes::GATEWAYS, get(gateways).put(apply))
         .route(routes::GATEWAY, delete(remove))
@@ -30,9 +30,7 @@ async fn gateways(State(node): State<Node>) -> Answer<Json<api::Gateways>> {
 
 /// All gateways and who uses them, found out beside the node's loop.
 async fn infos(node: &Node) -> Answer<Vec<api::GatewayInfo>> {
-    let view = node
-        .ask(|reply| Request::Gateway(GatewayRequest::All(reply)))
-        .await?;
+    let view = node.ask(Request::Gateways).await?;
     let found = spawn_blocking(move || {
         let infos = view.gateways.iter().map(|state| info(state, &view));
         infos.collect()
@@ -62,7 +60,7 @@ async fn apply(
     spec.inner = Some(address_of(&node, &spec).await?);
     let name = spec.name.clone();
     let gateway = Gateway::new(spec).map_err(refusal)?;
-    node.ask(|reply| Request::Gateway(GatewayRequest::Apply(gateway, reply)))
+    node.ask(|reply| Request::ApplyGateway(gateway, reply))
         .await?;
     // To be told how it went, and not only that it was heard.
     let deadline = Instant::now() + CARRY_TIMEOUT;
@@ -111,7 +109,7 @@ async fn container_routes(
     State(node): State<Node>,
     Segment(container): Segment<ContainerId>,
 ) -> Answer<Json<api::GatewayRoutes>> {
-    let ask = |reply| Request::Gateway(GatewayRequest::Routes(container, reply));
+    let ask = |reply| Request::GatewayRoutes(container, reply);
     let found = node.ask(ask).await?;
     if !found.routes.is_empty() {
         sleep(RULES_DELAY).await;

@@ -13,12 +13,12 @@ use weft_service::{Balanced, Service, check};
 
 use super::inner_addresses::{default_subnets, inner_address};
 use super::{Answer, Body, Node, Segment, ask};
-use crate::event::{Failure, Request, ServiceRequest};
+use crate::event::{Failure, Request};
 use crate::node::service_holder;
 use crate::serving::overshadowed;
 
 pub(super) fn routes() -> Router<Node> {
-    let remove = ask(|Segment(name), reply| Request::Service(ServiceRequest::Remove(name, reply)));
+    let remove = ask(|Segment(name), reply| Request::RemoveService(name, reply));
     Router::new()
         .route(routes::SERVICES, get(services).put(apply))
         .route(routes::SERVICE, delete(remove))
@@ -32,9 +32,7 @@ async fn services(State(node): State<Node>) -> Answer<Json<api::Services>> {
 
 /// All services and who serves them, found out beside the node's loop.
 async fn infos(node: &Node) -> Answer<Vec<api::ServiceInfo>> {
-    let view = node
-        .ask(|reply| Request::Service(ServiceRequest::All(reply)))
-        .await?;
+    let view = node.ask(Request::Services).await?;
     let found = spawn_blocking(move || {
         let infos = view.services.iter().map(|(service, since)| {
             let balanced = view.candidates.balance(service);
@@ -87,7 +85,7 @@ async fn apply(
     spec.addresses = addresses(&node, &spec).await?;
     let name = spec.name.clone();
     let service = Service::new(spec).map_err(Failure::bad)?;
-    node.ask(|reply| Request::Service(ServiceRequest::Apply(service, reply)))
+    node.ask(|reply| Request::ApplyService(service, reply))
         .await?;
     // By then other hosts have published their containers with labels that nothing selected by before.
     sleep(TOLD).await;
@@ -129,7 +127,7 @@ async fn client(
     let deadline = Instant::now() + MAX_START_DELAY;
     loop {
         let container = container.clone();
-        let ask = |reply| Request::Service(ServiceRequest::IsClient(container, reply));
+        let ask = |reply| Request::IsServiceClient(container, reply);
         if node.ask(ask).await? || Instant::now() >= deadline {
             return Ok(StatusCode::NO_CONTENT);
         }

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use tracing::{debug, warn};
 use weft_api::Cidr;
 use weft_api::types::{self as api, ContainerId};
+use weft_net::forward::RuleChange;
 use weft_net::ports::Ports;
 use weft_peer::Key;
 use weft_router::networks::Networks;
@@ -142,6 +143,44 @@ impl Node {
             let is_new = making.iter().any(|(_, mac)| binding.mac == mac.to_string());
             ports.there.contains(&binding.port) || is_new
         });
+    }
+
+    /// Gives the host an address in the network.
+    pub(super) async fn expose(&mut self, body: api::Expose) -> Result<RuleChange, Failure> {
+        let cidr = body.cidr;
+        let mut exposed = self.persisted.state.exposed.clone();
+        let before = exposed.iter().find(|e| e.cidr == cidr.to_string());
+        let wanted = ExposedState {
+            cidr: cidr.to_string(),
+            masquerade: body.masquerade,
+            // Those containers are still there.
+            gateway: body.gateway || before.is_some_and(|before| before.gateway),
+        };
+        if before != Some(&wanted) {
+            exposed.retain(|e| e.cidr != wanted.cidr);
+            exposed.push(wanted);
+        }
+        let rules = self.host.expose(cidr, &exposed).await;
+        let rules = rules.map_err(Failure::unavailable)?;
+        // Each new pod asks for what is there already.
+        if exposed != self.persisted.state.exposed {
+            self.persisted.state.exposed = exposed;
+            self.persisted.save();
+            self.bind_host();
+        }
+        Ok(rules)
+    }
+
+    /// Takes an address of the host out of the network.
+    pub(super) async fn hide(&mut self, cidr: Cidr) -> Result<RuleChange, Failure> {
+        let mut exposed = self.persisted.state.exposed.clone();
+        exposed.retain(|e| e.cidr != cidr.to_string());
+        let rules = self.host.hide(cidr, &exposed).await;
+        let rules = rules.map_err(Failure::unavailable)?;
+        self.persisted.state.exposed = exposed;
+        self.persisted.save();
+        self.bind_host();
+        Ok(rules)
     }
 
     /// The host's own interface is the bridge, while it is exposed or may carry a gateway. Who asks for a gateway's address is

@@ -28,7 +28,7 @@ use weft_wire::PeerName;
 
 use super::Node;
 use super::shared::{Published, SharedObjects};
-use crate::event::{Failure, GatewayRequest};
+use crate::event::Failure;
 use crate::run::unix_seconds;
 use crate::state::State;
 
@@ -359,7 +359,7 @@ impl Node {
     }
 
     /// The routes that a container of this host gets by way of gateways.
-    fn gateway_routes(&self, container: &str) -> api::GatewayRoutes {
+    pub(super) fn gateway_routes(&self, container: &str) -> api::GatewayRoutes {
         let labels = self.containers.labels.of(container);
         let bindings = { self.persisted.state.bindings.iter() }
             .filter(|binding| binding.container == container && binding.is_on_default_network());
@@ -371,27 +371,8 @@ impl Node {
         }
     }
 
-    /// Answers what is asked about gateways.
-    pub(super) fn handle_gateway_request(&mut self, request: GatewayRequest) {
-        // A caller may have gone away, which is no concern of ours.
-        match request {
-            GatewayRequest::All(reply) => drop(reply.send(Ok(self.gateway_view()))),
-            GatewayRequest::Apply(gateway, reply) => {
-                let applied = self.apply_gateway(gateway);
-                self.grant(reply, applied);
-            }
-            GatewayRequest::Remove(name, reply) => {
-                let removed = self.remove_gateway(&name);
-                self.grant(reply, removed);
-            }
-            GatewayRequest::Routes(container, reply) => {
-                drop(reply.send(Ok(self.gateway_routes(container.as_str()))));
-            }
-        }
-    }
-
     /// Applies a gateway on all hosts.
-    fn apply_gateway(&mut self, gateway: Gateway) -> Result<(), Failure> {
+    pub(super) fn apply_gateway(&mut self, gateway: Gateway) -> Result<(), Failure> {
         if let Some(owner) = gateway.spec().address.and_then(|addr| self.host_at(addr)) {
             let error = format!(
                 "the host {} has this address itself",
@@ -415,7 +396,7 @@ impl Node {
     }
 
     /// Removes a gateway on all hosts.
-    fn remove_gateway(&mut self, name: &str) -> Result<(), Failure> {
+    pub(super) fn remove_gateway(&mut self, name: &str) -> Result<(), Failure> {
         self.gateways.shared.remove(name)?;
         self.containers.note_change();
         Ok(())

@@ -9,14 +9,12 @@ use weft_api::Cidr;
 use weft_api::policy::{FormerLabels, SetLabels};
 use weft_api::types::{self as api, ContainerId};
 use weft_ipam::{RequestError, RequestId};
-use weft_net::forward::RuleChange;
 use weft_router::Target;
 use weft_wire::PeerName;
 
 use super::Node;
 use crate::convert;
 use crate::event::{Failure, Reply, Request};
-use crate::state::ExposedState;
 
 /// A request to the allocator that has not been answered yet.
 pub(super) enum Waiting {
@@ -106,9 +104,36 @@ impl Node {
                 body.engine = self.present_labels(&body).or(body.engine);
                 self.enforce_labels(&container, body, reply);
             }
-            Request::Gateway(request) => self.handle_gateway_request(request),
-            Request::Service(request) => self.handle_service_request(request),
-            Request::Restart(request) => self.handle_restart_request(request),
+            Request::Gateways(reply) => send(reply, Ok(self.gateway_view())),
+            Request::ApplyGateway(gateway, reply) => {
+                let applied = self.apply_gateway(gateway);
+                self.grant(reply, applied);
+            }
+            Request::RemoveGateway(name, reply) => {
+                let removed = self.remove_gateway(&name);
+                self.grant(reply, removed);
+            }
+            Request::GatewayRoutes(id, reply) => send(reply, Ok(self.gateway_routes(id.as_str()))),
+            Request::Services(reply) => send(reply, Ok(self.service_view())),
+            Request::ApplyService(service, reply) => {
+                let applied = self.apply_service(service);
+                self.grant(reply, applied);
+            }
+            Request::RemoveService(name, reply) => {
+                let removed = self.remove_service(&name);
+                self.grant(reply, removed);
+            }
+            Request::IsServiceClient(id, reply) => send(reply, Ok(self.is_service_client(&id))),
+            Request::Attachments(id, reply) => send(reply, Ok(self.attachments(id.as_str()))),
+            Request::KeepAttachment(container, attachment, reply) => {
+                self.keep_attachment(container.as_str(), attachment);
+                // The container runs already: it does not wait for the disk.
+                send(reply, Ok(()));
+            }
+            Request::SuspendNames(container, body, reply) => {
+                self.suspend_names(container.as_str(), &body.of_engine);
+                self.take_back(reply, Ok(()));
+            }
             Request::Connect(body, reply) => {
                 let connecting = self.connect(&body);
                 self.grant(reply, connecting);
@@ -416,46 +441,6 @@ impl Node {
         Ok(api::Pool {
             pool: convert::api_cidr(&pool),
         })
-    }
-
-    pub(super) async fn expose(&mut self, body: api::Expose) -> Result<RuleChange, Failure> {
-        let api::Expose {
-            cidr,
-            masquerade,
-            gateway,
-        } = body;
-        let mut exposed = self.persisted.state.exposed.clone();
-        let before = exposed.iter().find(|e| e.cidr == cidr.to_string());
-        let wanted = ExposedState {
-            cidr: cidr.to_string(),
-            masquerade,
-            // Those containers are still there.
-            gateway: gateway || before.is_some_and(|before| before.gateway),
-        };
-        if before != Some(&wanted) {
-            exposed.retain(|e| e.cidr != wanted.cidr);
-            exposed.push(wanted);
-        }
-        let rules = self.host.expose(cidr, &exposed).await;
-        let rules = rules.map_err(Failure::unavailable)?;
-        // Each new pod asks for what is there already.
-        if exposed != self.persisted.state.exposed {
-            self.persisted.state.exposed = exposed;
-            self.persisted.save();
-            self.bind_host();
-        }
-        Ok(rules)
-    }
-
-    async fn hide(&mut self, cidr: Cidr) -> Result<RuleChange, Failure> {
-        let mut exposed = self.persisted.state.exposed.clone();
-        exposed.retain(|e| e.cidr != cidr.to_string());
-        let rules = self.host.hide(cidr, &exposed).await;
-        let rules = rules.map_err(Failure::unavailable)?;
-        self.persisted.state.exposed = exposed;
-        self.persisted.save();
-        self.bind_host();
-        Ok(rules)
     }
 }
 

@@ -14,31 +14,17 @@ use weft_api::restart as api;
 use weft_dns::{Filter, Name};
 
 use super::Node;
-use crate::event::RestartRequest;
 use crate::state::{AttachmentState, NameState, State};
 
 impl Node {
-    pub(super) fn handle_restart_request(&mut self, request: RestartRequest) {
-        match request {
-            // A caller may have gone away, which is no concern of ours.
-            RestartRequest::Attachments(container, reply) => {
-                drop(reply.send(Ok(self.attachments(container.as_str()))));
-            }
-            RestartRequest::Keep(container, attachment, reply) => {
-                if keep(&mut self.persisted.state, container.as_str(), attachment) {
-                    self.persisted.save();
-                }
-                // The container runs already: it does not wait for the disk.
-                drop(reply.send(Ok(())));
-            }
-            RestartRequest::SuspendNames(container, body, reply) => {
-                self.suspend_names(container.as_str(), &body.of_engine);
-                self.take_back(reply, Ok(()));
-            }
+    /// Remembers how a container was attached.
+    pub(super) fn keep_attachment(&mut self, container: &str, attachment: api::Attachment) {
+        if keep(&mut self.persisted.state, container, attachment) {
+            self.persisted.save();
         }
     }
 
-    fn attachments(&self, container: &str) -> api::Attachments {
+    pub(super) fn attachments(&self, container: &str) -> api::Attachments {
         let state = &self.persisted.state;
         let kept = state.attachments.get(container).into_iter().flatten();
         let is_its = |name: &NameState| name.container == container;

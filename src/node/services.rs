@@ -21,7 +21,7 @@ use weft_wire::PeerName;
 
 use super::Node;
 use super::shared::SharedObjects;
-use crate::event::{Failure, ServiceRequest, ServiceView};
+use crate::event::{Failure, ServiceView};
 use crate::serving::{Candidates, overshadowed};
 use crate::state::{BindingState, State};
 
@@ -123,7 +123,7 @@ impl Node {
     }
 
     /// Whether a container has the rules for services, if there are any.
-    fn is_service_client(&self, container: &ContainerId) -> bool {
+    pub(super) fn is_service_client(&self, container: &ContainerId) -> bool {
         let mut own =
             { self.service_clients() }.filter(|binding| binding.container == container.as_str());
         !self.services.shared.has_any() || own.all(|binding| self.services.rules.has(&binding.port))
@@ -149,27 +149,8 @@ impl Node {
         }
     }
 
-    /// Answers what is asked about services.
-    pub(super) fn handle_service_request(&mut self, request: ServiceRequest) {
-        match request {
-            // A caller may have gone away, which is no concern of ours.
-            ServiceRequest::All(reply) => drop(reply.send(Ok(self.service_view()))),
-            ServiceRequest::IsClient(container, reply) => {
-                drop(reply.send(Ok(self.is_service_client(&container))));
-            }
-            ServiceRequest::Apply(service, reply) => {
-                let applied = self.apply_service(service);
-                self.grant(reply, applied);
-            }
-            ServiceRequest::Remove(name, reply) => {
-                let removed = self.remove_service(&name);
-                self.grant(reply, removed);
-            }
-        }
-    }
-
     /// Applies a service on all hosts.
-    fn apply_service(&mut self, service: Service) -> Result<(), Failure> {
+    pub(super) fn apply_service(&mut self, service: Service) -> Result<(), Failure> {
         let name = &service.spec().name;
         let all: Vec<_> = self.services.shared.objects().map(|(one, _)| one).collect();
         let before = all.iter().find(|one| one.spec().name == *name);
@@ -190,7 +171,7 @@ impl Node {
     }
 
     /// Removes a service on all hosts.
-    fn remove_service(&mut self, name: &str) -> Result<(), Failure> {
+    pub(super) fn remove_service(&mut self, name: &str) -> Result<(), Failure> {
         self.services.shared.remove(name)?;
         self.containers.note_change();
         Ok(())
@@ -204,7 +185,7 @@ impl Node {
         }
     }
 
-    fn service_view(&self) -> ServiceView {
+    pub(super) fn service_view(&self) -> ServiceView {
         let services = self.services.shared.objects();
         ServiceView {
             services: services.map(|(s, since)| (s.clone(), since)).collect(),

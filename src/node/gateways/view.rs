@@ -10,7 +10,7 @@ use crate::event::{GatewayState, GatewayView};
 
 impl Node {
     /// All that questions about gateways are answered from.
-    pub(super) fn gateway_view(&self) -> GatewayView {
+    pub(in crate::node) fn gateway_view(&self) -> GatewayView {
         let all = self.gateways.shared.objects();
         let state = |(gateway, since): (&Arc<Gateway>, u64)| GatewayState {
             gateway: gateway.clone(),
