@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use axum::http::StatusCode;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use weft_api::survey::Located;
@@ -172,47 +173,38 @@ pub(crate) struct GatewayState {
 /// Why a request was not granted, in words, with what to do about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
-    pub(crate) kind: FailureKind,
+    pub(crate) status: StatusCode,
     pub(crate) error: String,
     pub(crate) hint: Option<String>,
 }
 
-/// What sort of answer a failure is; becomes the HTTP status.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FailureKind {
-    /// The request itself is wrong.
-    Bad,
-    /// What it names is not there, or that part is switched off.
-    Missing,
-    /// Somebody else has what it asks for.
-    Taken,
-    /// It is right, but cannot be done at present.
-    Unavailable,
-}
-
 impl Failure {
-    fn new(kind: FailureKind, error: impl ToString) -> Self {
+    fn new(status: StatusCode, error: impl ToString) -> Self {
         Self {
-            kind,
+            status,
             error: error.to_string(),
             hint: None,
         }
     }
 
+    /// The request itself is wrong.
     pub(crate) fn bad(error: impl ToString) -> Self {
-        Self::new(FailureKind::Bad, error)
+        Self::new(StatusCode::BAD_REQUEST, error)
     }
 
+    /// What it names is not there, or that part is switched off.
     pub(crate) fn missing(error: impl ToString) -> Self {
-        Self::new(FailureKind::Missing, error)
+        Self::new(StatusCode::NOT_FOUND, error)
     }
 
+    /// Somebody else has what it asks for.
     pub(crate) fn taken(error: impl ToString) -> Self {
-        Self::new(FailureKind::Taken, error)
+        Self::new(StatusCode::CONFLICT, error)
     }
 
+    /// It is right, but cannot be done at present.
     pub(crate) fn unavailable(error: impl ToString) -> Self {
-        Self::new(FailureKind::Unavailable, error)
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
     }
 
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {

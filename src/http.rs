@@ -26,13 +26,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use weft_api::survey::Survey;
 use weft_api::{Report, routes, types as api};
 use weft_ipam::RequestId;
 use weft_router::Psk;
 
-use crate::event::{Failure, FailureKind, Input, Reply, Request};
+use crate::event::{Failure, Input, Reply, Request};
 use crate::status_page::flows::RecentFlows;
 use crate::{log, status_page};
 
@@ -49,6 +50,11 @@ struct Node {
 type Answer<T> = Result<T, Failure>;
 
 impl Node {
+    fn new(inputs: mpsc::Sender<Input>) -> Self {
+        let requests = Arc::default();
+        Self { inputs, requests }
+    }
+
     async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Answer<T> {
         let (reply, answer) = oneshot::channel();
         let stopping = || Failure::unavailable("the router is stopping");
@@ -57,6 +63,17 @@ impl Node {
             .await
             .map_err(|_| stopping())?;
         answer.await.unwrap_or_else(|_| Err(stopping()))
+    }
+
+    /// Asks for a snapshot and examines it outside the node's loop, since it may have thousands of objects and containers.
+    async fn examine<V: Send + 'static, T: Send + 'static>(
+        &self,
+        request: fn(Reply<V>) -> Request,
+        look: impl FnOnce(&V) -> T + Send + 'static,
+    ) -> Answer<T> {
+        let view = self.ask(request).await?;
+        let found = spawn_blocking(move || look(&view)).await;
+        found.map_err(Failure::unavailable)
     }
 
     /// Asks what may take its time; the question is withdrawn if this future is dropped before.
@@ -91,22 +108,17 @@ impl Drop for Withdraw {
 
 /// Answers on the control socket until the router ends.
 pub(crate) async fn serve(listener: UnixListener, inputs: mpsc::Sender<Input>) {
-    let node = Node {
-        inputs,
-        requests: Arc::default(),
-    };
-    let _ = axum::serve(listener, control(node)).await;
+    let _ = axum::serve(listener, control(Node::new(inputs))).await;
 }
 
 /// What the status address has: nothing of it changes anything.
 pub(crate) fn pages(inputs: mpsc::Sender<Input>, flows: RecentFlows) -> Router {
-    let requests = Arc::default();
     let flows = move || std::future::ready(flows.get().map(Json).map_err(Failure::unavailable));
     readable()
         .route("/", get(status_page::page_for_people))
         .route("/status/brief", get(brief))
         .route(status_page::FLOWS, get(flows))
-        .with_state(Node { inputs, requests })
+        .with_state(Node::new(inputs))
 }
 
 fn readable() -> Router<Node> {
@@ -293,7 +305,7 @@ async fn key_of(node: &Node, password: String) -> Answer<Psk> {
     let cluster = node.ask(Request::Cluster).await?;
     // Making it takes a while on purpose.
     let derive = move || Psk::derive(&password, &cluster);
-    let psk = tokio::task::spawn_blocking(derive).await;
+    let psk = spawn_blocking(derive).await;
     psk.map_err(Failure::unavailable)?.map_err(Failure::bad)
 }
 
@@ -346,14 +358,8 @@ const MAX_BODY: usize = 8 << 20;
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let status = match self.kind {
-            FailureKind::Bad => StatusCode::BAD_REQUEST,
-            FailureKind::Missing => StatusCode::NOT_FOUND,
-            FailureKind::Taken => StatusCode::CONFLICT,
-            FailureKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        };
         let Self { error, hint, .. } = self;
-        (status, Json(api::Refusal { error, hint })).into_response()
+        (self.status, Json(api::Refusal { error, hint })).into_response()
     }
 }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::routing::{delete, get};
 use axum::{Json, Router};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use weft_api::{Cidr, ContainerId, gateway as api, routes};
 use weft_gateway::{Gateway, GatewayError, check};
@@ -30,12 +29,8 @@ async fn gateways(State(node): State<Node>) -> Answer<Json<api::Gateways>> {
 
 /// All gateways and who uses them, found out beside the node's loop.
 async fn infos(node: &Node) -> Answer<Vec<api::GatewayInfo>> {
-    let view = node.ask(Request::Gateways).await?;
-    let found = spawn_blocking(move || {
-        let infos = view.gateways.iter().map(|state| info(state, &view));
-        infos.collect()
-    });
-    found.await.map_err(Failure::unavailable)
+    let look = |view: &GatewayView| view.gateways.iter().map(|one| info(one, view)).collect();
+    node.examine(Request::Gateways, look).await
 }
 
 fn info(state: &GatewayState, view: &GatewayView) -> api::GatewayInfo {
@@ -89,19 +84,10 @@ async fn address_of(node: &Node, spec: &api::Gateway) -> Answer<Cidr> {
 }
 
 fn refusal(error: GatewayError) -> Failure {
-    let hint = match &error {
-        GatewayError::NoHosts => Some("name them with --host, the preferred one first"),
-        GatewayError::Name(_)
-        | GatewayError::Nowhere
-        | GatewayError::Families(..)
-        | GatewayError::NoInner
-        | GatewayError::Inside(..) => None,
-    };
-    let failure = Failure::bad(error);
-    match hint {
-        Some(hint) => failure.hint(hint),
-        None => failure,
+    if matches!(error, GatewayError::NoHosts) {
+        return Failure::bad(error).hint("name them with --host, the preferred one first");
     }
+    Failure::bad(error)
 }
 
 /// Whoever asks is about to let the container send: by then the host that carries the gateway is to know it.

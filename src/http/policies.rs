@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path as Segment, State};
+use axum::http::StatusCode;
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use serde_json::{Value, json};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use weft_api::{policy as api, routes};
 use weft_net::ruleset;
@@ -19,7 +19,7 @@ use weft_policy::{
 };
 
 use super::{Answer, Body, Node, Segment as OfPath, ask};
-use crate::event::{Failure, FailureKind, Holding, PolicyView, Request};
+use crate::event::{Failure, Holding, PolicyView, Request};
 use crate::run::unix_seconds;
 
 pub(super) fn routes() -> Router<Node> {
@@ -42,22 +42,11 @@ pub(super) fn routes() -> Router<Node> {
 }
 
 async fn policies(State(node): State<Node>) -> Answer<Json<api::Policies>> {
-    view(&node, |view| api::Policies {
+    let look = |view: &PolicyView| api::Policies {
         policies: infos(view, &view.policies),
         trouble: view.trouble.clone(),
-    })
-    .await
-    .map(Json)
-}
-
-/// Finds something out beside the node's loop, since there may be a thousand policies and as many containers.
-async fn view<T: Send + 'static>(
-    node: &Node,
-    look: impl FnOnce(&PolicyView) -> T + Send + 'static,
-) -> Answer<T> {
-    let view = node.ask(Request::Policies).await?;
-    let found = spawn_blocking(move || look(&view)).await;
-    found.map_err(Failure::unavailable)
+    };
+    node.examine(Request::Policies, look).await.map(Json)
 }
 
 /// What is said of these policies.
@@ -125,8 +114,9 @@ async fn try_out(node: &Node, policies: Vec<Policy>) -> Answer<api::AppliedPolic
         .ask(|reply| Request::ApplyPolicies(vec![trial], reply))
         .await;
     // Whether rules can be in force here does not matter to it, but hosts must be told of all labels.
-    let refused = applied.err();
-    if let Some(refused) = refused.filter(|failure| failure.kind == FailureKind::Bad) {
+    if let Err(refused) = applied
+        && refused.status == StatusCode::BAD_REQUEST
+    {
         return Err(refused);
     }
     let holdings = policies.into_iter().map(|policy| Holding {
@@ -134,8 +124,8 @@ async fn try_out(node: &Node, policies: Vec<Policy>) -> Answer<api::AppliedPolic
         since: unix_seconds(),
         source: api::Source::Weft,
     });
-    let holdings: Vec<Holding> = holdings.collect();
-    let policies = settled(node, move |view| infos(view, &holdings)).await;
+    let holdings: Arc<[Holding]> = holdings.collect();
+    let policies = settled(node, move |view| infos(view, holdings.iter())).await;
     let _ = node.ask(|reply| Request::RemovePolicy(id, reply)).await;
     Ok(api::AppliedPolicies {
         policies: policies?,
@@ -145,13 +135,12 @@ async fn try_out(node: &Node, policies: Vec<Policy>) -> Answer<api::AppliedPolic
 /// What is seen once all hosts have had time to tell the labels that policies ask for.
 async fn settled(
     node: &Node,
-    look: impl Fn(&PolicyView) -> Vec<api::PolicyInfo> + Send + Sync + 'static,
+    look: impl Fn(&PolicyView) -> Vec<api::PolicyInfo> + Clone + Send + 'static,
 ) -> Answer<Vec<api::PolicyInfo>> {
     let deadline = Instant::now() + LABELS_TIMEOUT;
-    let (look, mut before) = (Arc::new(look), None);
+    let mut before = None;
     loop {
-        let look = look.clone();
-        let found = view(node, move |view| look(view)).await?;
+        let found = node.examine(Request::Policies, look.clone()).await?;
         if before.as_ref() == Some(&found) || Instant::now() >= deadline {
             return Ok(found);
         }
@@ -174,11 +163,8 @@ async fn test(
         Some((protocol, port)) => Some((protocol.parse().map_err(Failure::bad)?, port)),
     };
     let (from, to) = (body.from, body.to);
-    let denied = view(&node, move |view| {
-        denials(view, &[Packet { from, to, port }])
-    })
-    .await?;
-    let denied = denied.concat();
+    let look = move |view: &_| denials(view, &[Packet { from, to, port }]).concat();
+    let denied = node.examine(Request::Policies, look).await?;
     Ok(Json(api::TestedPolicies { denied }))
 }
 
@@ -195,7 +181,8 @@ async fn denied_traffic(State(node): State<Node>) -> Answer<Json<api::DeniedTraf
         port: flow.protocol.parse().ok().zip(flow.port),
     });
     let packets: Vec<_> = packets.collect();
-    let denials = view(&node, move |view| denials(view, &packets)).await?;
+    let look = move |view: &_| denials(view, &packets);
+    let denials = node.examine(Request::Policies, look).await?;
     for (flow, denied) in flows.iter_mut().zip(denials) {
         flow.denied = denied;
     }
@@ -270,8 +257,7 @@ mod tests {
             let spec = json!({ "podSelector": { "matchLabels": { "role": role } } });
             Policy::new(json!({ "metadata": { "name": role }, "spec": spec })).unwrap()
         });
-        let requests = Arc::default();
-        let node = Node { inputs, requests };
+        let node = Node::new(inputs);
         let tried = try_out(&node, policies.to_vec()).await.unwrap().policies;
         let selected = tried.iter().map(|policy| policy.containers.len());
         assert_eq!(selected.collect::<Vec<_>>(), [1, 1, 0]);

@@ -1,19 +1,19 @@
 //! Names and addresses that stand for several containers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::{delete, get};
 use axum::{Json, Router};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use weft_api::{Cidr, ContainerId, routes, service as api};
-use weft_service::{Balanced, Service, check};
+use weft_service::{Service, check};
 
 use super::inner_addresses::{default_subnets, inner_address};
 use super::{Answer, Body, Node, Segment, ask};
-use crate::event::{Failure, Request};
+use crate::event::{Failure, Request, ServiceView};
 use crate::node::service_holder;
 use crate::serving::overshadowed;
 
@@ -32,25 +32,15 @@ async fn services(State(node): State<Node>) -> Answer<Json<api::Services>> {
 
 /// All services and who serves them, found out beside the node's loop.
 async fn infos(node: &Node) -> Answer<Vec<api::ServiceInfo>> {
-    let view = node.ask(Request::Services).await?;
-    let found = spawn_blocking(move || {
-        let infos = view.services.iter().map(|(service, since)| {
-            let balanced = view.candidates.balance(service);
-            let all = view.services.iter().map(|(service, _)| service);
-            let mut info = info(balanced, *since, &view.trouble);
-            info.trouble.extend(overshadowed(service, all));
-            info
-        });
-        infos.collect()
-    });
-    found.await.map_err(Failure::unavailable)
+    let look = |view: &ServiceView| view.services.iter().map(|one| info(one, view)).collect();
+    node.examine(Request::Services, look).await
 }
 
-fn info(balanced: Balanced, since: u64, of_host: &[String]) -> api::ServiceInfo {
-    let service = balanced.service.spec().clone();
+fn info((service, since): &(Arc<Service>, u64), view: &ServiceView) -> api::ServiceInfo {
+    let (spec, balanced) = (service.spec(), view.candidates.balance(service));
     let mut trouble = Vec::new();
     if balanced.backends.is_empty() && balanced.ill.is_empty() {
-        let labels = service.labels.iter().map(|(k, v)| format!("{k}={v}"));
+        let labels = spec.labels.iter().map(|(k, v)| format!("{k}={v}"));
         let labels = labels.collect::<Vec<_>>().join(" ");
         trouble.push(format!(
             "connections are refused: no container that runs on weft's default network has {labels}"
@@ -63,10 +53,12 @@ fn info(balanced: Balanced, since: u64, of_host: &[String]) -> api::ServiceInfo 
         format!("{addr} gets no new connections: its weft.health is {health}")
     });
     trouble.extend(ill);
-    trouble.extend_from_slice(of_host);
+    trouble.extend_from_slice(&view.trouble);
+    let all = view.services.iter().map(|(service, _)| service);
+    trouble.extend(overshadowed(service, all));
     api::ServiceInfo {
-        service,
-        since,
+        service: spec.clone(),
+        since: *since,
         backends: balanced.backends,
         trouble,
     }

@@ -17,7 +17,6 @@ use crate::event::{Failure, Input, Request};
 
 /// All there is.
 pub(crate) fn pages(inputs: mpsc::Sender<Input>) -> Router {
-    let requests = Default::default();
     let text = |of: fn(&Report) -> Option<String>| {
         get(move |State(node): State<Node>| async move {
             let report = node.ask(Request::Report).await?;
@@ -46,7 +45,7 @@ pub(crate) fn pages(inputs: mpsc::Sender<Input>) -> Router {
             Failure::missing("this port is for reading")
                 .hint("use the commands, such as `weave connect`, or weft's own socket")
         })
-        .with_state(Node { inputs, requests })
+        .with_state(Node::new(inputs))
 }
 
 async fn part(State(node): State<Node>, Path(part): Path<String>) -> Answer<String> {
