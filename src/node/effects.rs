@@ -99,8 +99,7 @@ impl Node {
             }
             RouterEvent::Transmit { conn, bytes } => {
                 if let Err(full) = self.streams.send(conn, bytes) {
-                    self.streams.close(conn);
-                    self.peer.router.handle_closed(conn, full.to_string(), now);
+                    self.handle_closed(conn, full.to_string());
                 }
             }
             RouterEvent::Close { conn } => self.streams.close(conn),
@@ -185,7 +184,8 @@ impl Node {
                         self.mesh.terminations += 1;
                     }
                 }
-                self.forget_messages(peer);
+                // What was to go over the connection would come too late.
+                self.persisted.held.forget(peer);
             }
             RouterEvent::Message { from, body } => self.on_survey(from, &body),
             RouterEvent::TargetsChanged => {
@@ -238,7 +238,8 @@ impl Node {
     async fn on_ipam(&mut self, event: IpamEvent) {
         match event {
             IpamEvent::Persist(saved) => {
-                self.persisted.save_pool(saved);
+                self.persisted
+                    .save_pool(saved.pool.to_string(), Some(saved));
                 self.review_fast_datapath();
             }
             // What is not on the disk yet is not said to anybody.
@@ -249,7 +250,7 @@ impl Node {
                 self.reroute_answers();
             }
             IpamEvent::Forget(pool) => {
-                self.persisted.drop_pool(pool.to_string());
+                self.persisted.save_pool(pool.to_string(), None);
                 self.host.forget_overlap(convert::api_cidr(&pool));
                 self.reroute_answers();
             }

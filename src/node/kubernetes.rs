@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 
 use tracing::info;
 use weft_api::ContainerId;
-use weft_api::policy::{FormerLabels, SetLabels};
+use weft_api::policy::SetLabels;
 use weft_api::report as out;
 use weft_gossip::PeerInfo;
 use weft_router::Target;
 use weft_wire::PeerName;
 
 use super::Node;
-use crate::event::{Failure, Reply};
+use crate::event::Failure;
 use crate::kubernetes::{Kind, Kubernetes, PodRef, View, departed};
 
 /// How long a peer whose node is gone may be out of reach before its addresses are taken over.
@@ -184,29 +184,10 @@ impl Node {
         Some(Failure::unavailable(error).hint("no address is given out before; try again"))
     }
 
-    /// The pod that labels are told of, if the API server has to say more about it.
-    pub(super) fn pod_of(&self, told: &SetLabels) -> Option<PodRef> {
-        self.cluster.kubernetes.as_ref()?;
-        PodRef::of(told.engine.as_ref()?)
-    }
-
     /// The labels that the API server tells of a pod by now, if it is one of this node.
     pub(super) fn present_labels(&self, told: &SetLabels) -> Option<weft_policy::Labels> {
         let pod = PodRef::of(told.engine.as_ref()?)?;
         self.cluster.view.labels(&pod).cloned()
-    }
-
-    /// Has the API server say what labels a pod has, and goes on then.
-    pub(super) fn complete_labels(
-        &self,
-        pod: PodRef,
-        container: ContainerId,
-        told: SetLabels,
-        reply: Reply<FormerLabels>,
-    ) {
-        if let Some(kubernetes) = &self.cluster.kubernetes {
-            kubernetes.complete(pod, container, told, reply);
-        }
     }
 
     /// Takes over the addresses of peers whose nodes were removed from the cluster.

@@ -39,10 +39,8 @@ impl Node {
         if state.users.insert(user.as_str().to_owned(), said) != Some(said) {
             self.persisted.save();
         }
-        if let Some(why) = &self.persisted.failure {
-            let error = format!("the state cannot be written: {why}");
-            return Err(Failure::unavailable(error)
-                .hint("make room on the disk that holds the state directory"));
+        if let Some(refusal) = self.persisted.refusal() {
+            return Err(refusal);
         }
         self.network_of(key)
     }

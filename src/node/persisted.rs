@@ -12,15 +12,13 @@ use std::time::{Duration, Instant};
 
 use tracing::{debug, error, info};
 use weft_api::report::{Pending, Report};
-use weft_api::types as api;
-use weft_api::{Cidr, ContainerId};
 use weft_dns::NameTable;
 use weft_ipam::Saved;
 use weft_wire::PeerName;
 
 use super::Node;
-use super::disk_waits::{self, DiskWaits, Due};
-use crate::event::{Failure, Reply};
+use super::disk_waits::{DiskWaits, Due};
+use crate::event::Failure;
 use crate::state::{Changes, Outcome, State, Writer};
 
 /// How long after a write that failed it is tried again, if nothing changes.
@@ -49,7 +47,8 @@ pub(crate) struct Persisted {
     /// Since when a write is under way.
     writing: Option<Instant>,
     retry: Instant,
-    held: DiskWaits,
+    /// Answers and messages that wait for the disk.
+    pub(super) held: DiskWaits,
 }
 
 impl Persisted {
@@ -84,17 +83,8 @@ impl Persisted {
         self.is_state_changed = true;
     }
 
-    /// Has ring and allocations of a pool written.
-    pub(super) fn save_pool(&mut self, saved: Saved) {
-        self.change_pool(saved.pool.to_string(), Some(saved));
-    }
-
-    /// Has a pool be gone from the disk.
-    pub(super) fn drop_pool(&mut self, pool: String) {
-        self.change_pool(pool, None);
-    }
-
-    fn change_pool(&mut self, pool: String, saved: Option<Saved>) {
+    /// Has ring and allocations of a pool written, or removed from the disk if there are none.
+    pub(super) fn save_pool(&mut self, pool: String, saved: Option<Saved>) {
         self.changed += 1;
         self.addressed = self.changed;
         self.changes.pools.insert(pool, saved);
@@ -104,29 +94,6 @@ impl Persisted {
     pub(super) fn save_names(&mut self, names: Arc<NameTable>) {
         self.changed += 1;
         self.changes.names = Some(names);
-    }
-
-    /// Gives an answer as soon as all that the request changes is on the disk.
-    pub(super) fn answer<T: Send + 'static>(&mut self, reply: Reply<T>, granted: T) {
-        self.held
-            .answer(disk_waits::DISK_TIMEOUT, disk_waits::after(reply, granted));
-    }
-
-    /// The same for an address, which is waited for as long as the caller likes.
-    pub(super) fn answer_with_address(
-        &mut self,
-        container: ContainerId,
-        reply: Reply<api::Address>,
-        cidr: Cidr,
-    ) {
-        let answer = disk_waits::after(reply, api::Address { cidr });
-        self.held.address(container, answer);
-    }
-
-    /// The same for who gives something back, which is done whether the disk takes it or not.
-    pub(super) fn answer_return<T: Send + 'static>(&mut self, reply: Reply<T>, given_back: T) {
-        self.held
-            .answer(Duration::ZERO, disk_waits::after_return(reply, given_back));
     }
 
     /// What the writer says next.
@@ -215,7 +182,7 @@ impl Persisted {
     }
 
     /// What those hear whose change the disk refuses.
-    fn refusal(&self) -> Option<Failure> {
+    pub(super) fn refusal(&self) -> Option<Failure> {
         let why = self.failure.as_ref()?;
         let failure = Failure::unavailable(format!("the state cannot be written: {why}"));
         Some(failure.hint("make room on the disk that holds the state directory"))
@@ -237,11 +204,6 @@ impl Node {
         if let Err(error) = self.peer.router.send(to, bytes, Instant::now()) {
             debug!(peer = %to, %error, "address message not sent");
         }
-    }
-
-    /// What was to go over a connection that is gone would come too late.
-    pub(super) fn forget_messages(&mut self, to: PeerName) {
-        self.persisted.held.forget(to);
     }
 
     /// Ends a round: has what it changed written, and lets go what waited for earlier changes. Whether

@@ -1,34 +1,36 @@
 //! What the API asks of the node, and the answers.
 
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 use tracing::info;
 use weft_api::Cidr;
 use weft_api::policy::{FormerLabels, SetLabels};
 use weft_api::types::{self as api, ContainerId};
-use weft_ipam::{RequestError, RequestId};
+use weft_ipam::{Answer, RequestError, RequestId};
 use weft_router::Target;
 use weft_wire::PeerName;
 
 use super::Node;
+use super::disk_waits::{DISK_TIMEOUT, after, after_return};
 use crate::convert;
 use crate::event::{Failure, Reply, Request};
+use crate::kubernetes::PodRef;
 
 /// A request to the allocator that has not been answered yet.
 pub(super) enum Waiting {
     Address(ContainerId, Reply<api::Address>),
     Claim(ContainerId, Cidr, Reply<api::Address>),
-    Prime(Reply<()>),
-    RemovePool(Reply<()>),
+    /// Priming, or the removal of a pool.
+    Done(Reply<()>),
 }
 
 impl Waiting {
     fn refuse(self, failure: Failure) {
         match self {
             Self::Address(_, reply) | Self::Claim(_, _, reply) => send(reply, Err(failure)),
-            Self::Prime(reply) | Self::RemovePool(reply) => send(reply, Err(failure)),
+            Self::Done(reply) => send(reply, Err(failure)),
         }
     }
 }
@@ -47,10 +49,7 @@ impl Node {
                 let why = self.not_ready().map(Failure::unavailable);
                 send(reply, why.map_or(Ok(()), Err));
             }
-            Request::Survey(reply) => {
-                let asked = self.survey();
-                send(reply, Ok(asked));
-            }
+            Request::Survey(reply) => send(reply, Ok(self.survey())),
             Request::Locate(addr, reply) => send(reply, Ok(self.locate(addr))),
             Request::Network(reply) => send(reply, Ok(self.network())),
             Request::NetworkOf(key, reply) => send(reply, self.network_of(&key)),
@@ -94,10 +93,14 @@ impl Node {
                 let removed = self.remove_policy(&id);
                 self.grant_enforced(reply, removed);
             }
-            Request::SetLabels(container, body, reply) => match self.pod_of(&body) {
-                Some(pod) => self.complete_labels(pod, container, body, reply),
-                None => self.enforce_labels(&container, body, reply),
-            },
+            Request::SetLabels(container, body, reply) => {
+                let pod = body.engine.as_ref().and_then(PodRef::of);
+                match self.cluster.kubernetes.as_ref().zip(pod) {
+                    // The API server has more to say about a pod.
+                    Some((kubernetes, pod)) => kubernetes.complete(pod, container, body, reply),
+                    None => self.enforce_labels(&container, body, reply),
+                }
+            }
             Request::SetPodLabels(container, mut body, reply) => {
                 // The policies that were known when this was sent have to hold by now, and labels may have changed since.
                 self.follow_cluster();
@@ -162,7 +165,7 @@ impl Node {
             Request::Prime(id, reply) => match self.awaits_nodes() {
                 Some(failure) => send(reply, Err(failure)),
                 None => {
-                    self.waiting.insert(id, Waiting::Prime(reply));
+                    self.waiting.insert(id, Waiting::Done(reply));
                     self.peer.ipam.prime(id, Instant::now());
                 }
             },
@@ -172,7 +175,7 @@ impl Node {
             }
             Request::RemovePool(id, pool, reply) => match convert::subnet(pool) {
                 Ok(pool) => {
-                    self.waiting.insert(id, Waiting::RemovePool(reply));
+                    self.waiting.insert(id, Waiting::Done(reply));
                     self.peer.ipam.remove(id, pool, Instant::now());
                 }
                 Err(failure) => send(reply, Err(failure)),
@@ -212,11 +215,8 @@ impl Node {
                 self.take_back(reply, removed);
             }
             Request::FindName(name, reply) => send(reply, self.find_name(&name)),
-            Request::Bind(body, reply) => {
-                // Who told of it tells labels next, and hears then that all is on the disk.
-                let bound = self.bind(body);
-                send(reply, bound);
-            }
+            // Who told of it tells labels next, and hears then that all is on the disk.
+            Request::Bind(body, reply) => send(reply, self.bind(body)),
             Request::Unbind(container, reply) => {
                 self.unbind(&container);
                 self.take_back(reply, Ok(()));
@@ -250,9 +250,12 @@ impl Node {
     }
 
     /// Answers who was given something: when it is on the disk, or that it cannot be.
-    pub(super) fn grant<T: Send + 'static>(&mut self, reply: Reply<T>, answer: Result<T, Failure>) {
+    fn grant<T: Send + 'static>(&mut self, reply: Reply<T>, answer: Result<T, Failure>) {
         match answer {
-            Ok(granted) => self.persisted.answer(reply, granted),
+            Ok(granted) => {
+                let answer = after(reply, granted);
+                self.persisted.held.answer(DISK_TIMEOUT, answer);
+            }
             Err(failure) => send(reply, Err(failure)),
         }
     }
@@ -271,14 +274,13 @@ impl Node {
         }
     }
 
-    /// Answers who gave something back.
-    pub(super) fn take_back<T: Send + 'static>(
-        &mut self,
-        reply: Reply<T>,
-        answer: Result<T, Failure>,
-    ) {
+    /// Answers who gave something back, which is done whether the disk takes it or not.
+    fn take_back<T: Send + 'static>(&mut self, reply: Reply<T>, answer: Result<T, Failure>) {
         match answer {
-            Ok(given_back) => self.persisted.answer_return(reply, given_back),
+            Ok(given_back) => {
+                let answer = after_return(reply, given_back);
+                self.persisted.held.answer(Duration::ZERO, answer);
+            }
             Err(failure) => send(reply, Err(failure)),
         }
     }
@@ -381,11 +383,7 @@ impl Node {
     }
 
     /// Passes the allocator's answer on. Who asks for an address may wait long for it, for the disk too.
-    pub(super) fn answer(
-        &mut self,
-        id: RequestId,
-        result: Result<weft_ipam::Answer, RequestError>,
-    ) {
+    pub(super) fn answer(&mut self, id: RequestId, result: Result<Answer, RequestError>) {
         let Some(waiting) = self.waiting.remove(&id) else {
             return;
         };
@@ -393,25 +391,19 @@ impl Node {
             Ok(answer) => answer,
             Err(error) => return waiting.refuse(convert::request_error(error)),
         };
-        match (waiting, answer) {
-            (Waiting::Address(container, reply), weft_ipam::Answer::Address { addr, prefix }) => {
-                let cidr = convert::cidr(addr, prefix);
-                self.persisted.answer_with_address(container, reply, cidr);
+        let (container, cidr, reply) = match (waiting, answer) {
+            (Waiting::Done(reply), _) => return self.grant(reply, Ok(())),
+            (Waiting::Claim(container, cidr, reply), _) => (container, cidr, reply),
+            (Waiting::Address(container, reply), Answer::Address { addr, prefix }) => {
+                (container, convert::cidr(addr, prefix), reply)
             }
-            (
-                Waiting::Address(_, reply),
-                weft_ipam::Answer::Claimed | weft_ipam::Answer::Primed | weft_ipam::Answer::Removed,
-            ) => {
+            (Waiting::Address(_, reply), Answer::Claimed | Answer::Primed | Answer::Removed) => {
                 let error = "the allocator answered another question";
-                send(reply, Err(Failure::unavailable(error)));
+                return send(reply, Err(Failure::unavailable(error)));
             }
-            (Waiting::Claim(container, cidr, reply), _) => {
-                self.persisted.answer_with_address(container, reply, cidr);
-            }
-            (Waiting::Prime(reply) | Waiting::RemovePool(reply), _) => {
-                self.persisted.answer(reply, ());
-            }
-        }
+        };
+        let answer = after(reply, api::Address { cidr });
+        self.persisted.held.address(container, answer);
     }
 
     fn holders(&self, addr: IpAddr) -> Result<api::Holders, Failure> {
