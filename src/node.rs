@@ -42,6 +42,7 @@ mod watchdog;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -126,7 +127,8 @@ pub(crate) struct Node {
     streams: Streams,
     data: DataPlane,
     waiting: BTreeMap<RequestId, Waiting>,
-    sources: Sources,
+    inputs: mpsc::Receiver<Input>,
+    reports: mpsc::Receiver<Report>,
     turns: Turns,
     surveys: Surveys,
 }
@@ -162,12 +164,6 @@ struct Session {
     activity: Arc<Activity>,
 }
 
-/// What the loop waits for.
-pub(crate) struct Sources {
-    pub(crate) inputs: mpsc::Receiver<Input>,
-    pub(crate) reports: mpsc::Receiver<Report>,
-}
-
 /// The parts a node is put together from.
 pub(crate) struct Parts {
     pub(crate) config: Config,
@@ -181,7 +177,8 @@ pub(crate) struct Parts {
     pub(crate) vxlan: HostVxlan,
     pub(crate) streams: Streams,
     pub(crate) data: DataPlane,
-    pub(crate) sources: Sources,
+    pub(crate) inputs: mpsc::Receiver<Input>,
+    pub(crate) reports: mpsc::Receiver<Report>,
 }
 
 /// What ended a wait of the loop.
@@ -195,26 +192,17 @@ enum WakeReason {
     Maintenance,
 }
 
-/// Whether the loop goes on.
-enum Next {
-    Continue,
-    Stop,
-}
-
 impl Node {
     pub(crate) fn new(parts: Parts) -> Self {
+        let (state, netlink) = (&parts.persisted.state, parts.host.netlink());
         Self {
-            containers: Containers::at_start(&parts.persisted.state),
-            policies: Policies::at_start(&parts.persisted.state),
-            gateways: Gateways::at_start(
-                &parts.persisted.state,
-                &parts.host.netlink(),
-                &parts.config.host.bridge,
-            ),
-            services: Services::at_start(&parts.persisted.state, parts.host.netlink()),
+            containers: Containers::at_start(state),
+            policies: Policies::at_start(state),
+            gateways: Gateways::at_start(state, &netlink, &parts.config.host.bridge),
+            services: Services::at_start(state, netlink.clone()),
             ended: BTreeSet::new(),
             orphans: BTreeSet::new(),
-            ports: PortWatch::start(parts.host.netlink(), HOST_PREFIX, parts.host.kept_ports()),
+            ports: PortWatch::start(netlink, HOST_PREFIX, parts.host.kept_ports()),
             persisted: parts.persisted,
             peer: parts.peer,
             passwords: parts.passwords,
@@ -234,7 +222,8 @@ impl Node {
             streams: parts.streams,
             data: parts.data,
             waiting: BTreeMap::new(),
-            sources: parts.sources,
+            inputs: parts.inputs,
+            reports: parts.reports,
             config: parts.config,
             turns: Turns::new(Instant::now()),
             surveys: Surveys::default(),
@@ -263,19 +252,31 @@ impl Node {
             let (mut inputs, mut reports) = (Vec::new(), Vec::new());
             self.turns.end(Instant::now());
             let woken = tokio::select! {
-                1.. = self.sources.inputs.recv_many(&mut inputs, BUDGET) => WakeReason::Inputs(inputs),
+                1.. = self.inputs.recv_many(&mut inputs, BUDGET) => WakeReason::Inputs(inputs),
                 Some(outcome) = self.persisted.outcome() => WakeReason::Outcome(outcome),
-                1.. = self.sources.reports.recv_many(&mut reports, BUDGET) => WakeReason::Reports(reports),
+                1.. = self.reports.recv_many(&mut reports, BUDGET) => WakeReason::Reports(reports),
                 () = Kubernetes::changed(&mut self.cluster.kubernetes) => WakeReason::Cluster,
                 () = tokio::time::sleep_until(deadline.into()) => WakeReason::Deadline,
                 _ = traffic.tick() => WakeReason::Look,
                 _ = maintenance.tick() => WakeReason::Maintenance,
             };
             self.turns.begin(Instant::now());
-            let next = self.handle(woken).await?;
-            if matches!(next, Next::Stop) {
-                self.stop().await;
-                return Ok(());
+            match woken {
+                WakeReason::Inputs(inputs) => {
+                    if self.handle_inputs(inputs).await.is_break() {
+                        self.stop().await;
+                        return Ok(());
+                    }
+                }
+                WakeReason::Outcome(outcome) => self.handle_outcome(outcome)?,
+                WakeReason::Reports(all) => all.into_iter().for_each(|one| self.handle_report(one)),
+                WakeReason::Cluster => self.follow_cluster(),
+                WakeReason::Deadline => {
+                    self.tell_uptime();
+                    self.peer.handle_timeout(Instant::now());
+                }
+                WakeReason::Look => self.look_at_traffic(),
+                WakeReason::Maintenance => self.maintain().await,
             }
         }
     }
@@ -295,49 +296,33 @@ impl Node {
             .set_uptime(weft_net::uptime(), Instant::now());
     }
 
-    async fn handle(&mut self, woken: WakeReason) -> anyhow::Result<Next> {
-        match woken {
-            WakeReason::Inputs(inputs) => return Ok(self.handle_inputs(inputs).await),
-            WakeReason::Outcome(outcome) => self.handle_outcome(outcome)?,
-            WakeReason::Reports(reports) => {
-                reports
-                    .into_iter()
-                    .for_each(|report| self.handle_report(report));
-            }
-            WakeReason::Cluster => self.follow_cluster(),
-            WakeReason::Deadline => {
-                self.tell_uptime();
-                self.peer.handle_timeout(Instant::now());
-            }
-            WakeReason::Look => self.look_at_traffic(),
-            WakeReason::Maintenance => self.maintain().await,
-        }
-        Ok(Next::Continue)
-    }
-
-    async fn handle_inputs(&mut self, inputs: Vec<Input>) -> Next {
+    /// Breaks if the router is to stop.
+    async fn handle_inputs(&mut self, inputs: Vec<Input>) -> ControlFlow<()> {
         self.tell_uptime();
         for input in inputs {
+            let now = Instant::now();
             match input {
-                Input::Stop => return Next::Stop,
+                Input::Stop => return ControlFlow::Break(()),
                 Input::Settings(args) => self.reload_settings(&args),
                 Input::Request(request) => self.handle_request(request).await,
                 Input::Accepted { stream, remote } => {
-                    if let Some(conn) = self.peer.router.handle_accepted(remote, Instant::now()) {
+                    if let Some(conn) = self.peer.router.handle_accepted(remote, now) {
                         self.streams.open(conn, stream);
                     }
                 }
-                Input::Dialed { conn, outcome } => self.handle_dialed(conn, outcome),
-                Input::Bytes { conn, bytes } => {
-                    self.peer.router.handle_bytes(conn, &bytes, Instant::now())
-                }
+                Input::Dialed { conn, outcome } => match outcome {
+                    Ok((stream, remote)) => {
+                        self.streams.open(conn, stream);
+                        self.peer.router.handle_dialed(conn, remote, now);
+                    }
+                    Err(why) => self.peer.router.handle_dial_failed(conn, why, now),
+                },
+                Input::Bytes { conn, bytes } => self.peer.router.handle_bytes(conn, &bytes, now),
                 Input::Closed { conn, why } => self.handle_closed(conn, why),
-                Input::VxlanProbe(frame) => {
-                    self.peer.router.handle_vxlan_probe(&frame, Instant::now())
-                }
+                Input::VxlanProbe(frame) => self.peer.router.handle_vxlan_probe(&frame, now),
             }
         }
-        Next::Continue
+        ControlFlow::Continue(())
     }
 
     fn handle_outcome(&mut self, outcome: Outcome) -> Result<(), AnotherMachine> {
@@ -351,21 +336,6 @@ impl Node {
             Outcome::AnotherMachine => return Err(AnotherMachine),
         }
         Ok(())
-    }
-
-    fn handle_dialed(
-        &mut self,
-        conn: ConnId,
-        outcome: Result<(tokio::net::TcpStream, SocketAddr), String>,
-    ) {
-        let now = Instant::now();
-        match outcome {
-            Ok((stream, remote)) => {
-                self.streams.open(conn, stream);
-                self.peer.router.handle_dialed(conn, remote, now);
-            }
-            Err(why) => self.peer.router.handle_dial_failed(conn, why, now),
-        }
     }
 
     fn handle_closed(&mut self, conn: ConnId, why: String) {
@@ -472,13 +442,9 @@ impl Node {
 
     /// Has the service manager show how things stand, if there is one.
     fn tell_manager(&mut self) {
-        let (reached, known) = (
-            self.peer.router.routes().unicast.len(),
-            self.peer.links().info().len(),
-        );
-        let standing = (reached, known.max(reached));
-        if self.mesh.standing.replace(standing) != Some(standing) {
-            let (reached, known) = standing;
+        let reached = self.peer.router.routes().unicast.len();
+        let known = self.peer.links().info().len().max(reached);
+        if self.mesh.standing.replace((reached, known)) != Some((reached, known)) {
             let status = format!("{reached} of {known} peers connected");
             let _ = sd_notify::notify(&[sd_notify::NotifyState::Status(&status)]);
         }

@@ -34,7 +34,7 @@ use crate::host::Host;
 use crate::kubernetes::Kubernetes;
 use crate::machine_identity::{AnotherMachine, Machine, Verdict};
 use crate::node::passwords::Passwords;
-use crate::node::{Names, Node, Parts, Persisted, Sources, registered};
+use crate::node::{Names, Node, Parts, Persisted, registered};
 use crate::program::{ReadAgain, start_over};
 use crate::resolver::Resolver;
 use crate::run::unix_seconds;
@@ -190,7 +190,6 @@ async fn start(
     let kubernetes = config.kubernetes.clone();
     let kubernetes = kubernetes.map(|config| Kubernetes::start(config, inputs_in.clone()));
     let kubernetes = kubernetes.transpose()?;
-    let sources = Sources { inputs, reports };
     let mut node = Node::new(Parts {
         config,
         persisted,
@@ -203,7 +202,8 @@ async fn start(
         vxlan,
         streams,
         data,
-        sources,
+        inputs,
+        reports,
     });
     match is_new {
         true => node.adopt_survivors().await,
