@@ -39,7 +39,7 @@ pub(crate) struct Config {
     pub(crate) version: &'static str,
     pub(crate) state_dir: PathBuf,
     pub(crate) mesh: MeshConfig,
-    pub(crate) ipam: Option<IpamConfig>,
+    pub(crate) ipam: IpamConfig,
     pub(crate) dns: Option<DnsConfig>,
     pub(crate) host: HostConfig,
     /// The Kubernetes cluster that this host is in, if it is to follow that.
@@ -81,7 +81,7 @@ pub(crate) struct MeshConfig {
 /// Which addresses we give out.
 #[derive(Debug, Clone)]
 pub(crate) struct IpamConfig {
-    /// At least one, those of IPv4 first; the first of each family is the default one.
+    /// None if allocation is switched off. Those of IPv4 first; the first of each family is the default one.
     pub(crate) pools: Vec<Cidr>,
     /// Where containers get their addresses from: one of each family there are pools of, IPv4 first.
     pub(crate) default_subnets: Vec<Cidr>,
@@ -179,8 +179,7 @@ pub(crate) struct Run {
 impl Config {
     /// What this host says of itself to all others.
     pub(crate) fn peer_info(&self) -> PeerInfo {
-        let pools: Vec<Cidr> = self.pools().collect();
-        let ranges = Cidr::first_of_each_family(&pools).into_iter();
+        let ranges = Cidr::first_of_each_family(&self.ipam.pools).into_iter();
         let ranges = ranges.map(|pool| DefaultRange {
             first: pool.first().into(),
             prefix: pool.prefix(),
@@ -229,9 +228,9 @@ impl Config {
         })
     }
 
-    /// The address pools we were told of, the default one first.
-    pub(crate) fn pools(&self) -> impl Iterator<Item = Cidr> {
-        self.ipam.iter().flat_map(|ipam| ipam.pools.iter().copied())
+    /// The address pools we were told of, the default one first, as the API has them.
+    pub(crate) fn ranges(&self) -> Vec<ApiCidr> {
+        self.ipam.pools.iter().map(convert::api_cidr).collect()
     }
 
     /// The address no ARP packet may speak of across hosts, because every bridge has it.
@@ -274,7 +273,7 @@ impl Config {
             port: self.mesh.port,
             mtu: self.mesh.mtu,
             version: self.version.to_owned(),
-            pools: self.pools().map(|pool| pool.to_string()).collect(),
+            pools: self.ipam.pools.iter().map(Cidr::to_string).collect(),
             conn_limit: self.mesh.conn_limit,
             discovery: self.mesh.discovery,
             trusted: self.mesh.trusted_subnets.clone(),
@@ -327,43 +326,36 @@ pub(crate) fn mesh(args: &LaunchArgs, password: bool) -> Result<MeshConfig, Conf
     })
 }
 
-fn ipam(args: &LaunchArgs) -> Result<Option<IpamConfig>, ConfigError> {
-    let ranges = args.ipam.ipalloc_range.iter().filter_map(|range| range.0);
-    let ranges: Vec<ApiCidr> = ranges.collect();
-    if ranges.is_empty() {
-        return match args.ipam.ipalloc_default_subnet {
-            Some(_) => Err(ConfigError::NoRange),
-            None => Ok(None),
-        };
-    }
+fn ipam(args: &LaunchArgs) -> Result<IpamConfig, ConfigError> {
     let mut pools = Vec::new();
-    for range in &ranges {
-        pools.push(pool(*range, &pools)?);
+    for range in args.ipam.ipalloc_range.iter().filter_map(|range| range.0) {
+        pools.push(pool(range, &pools)?);
+    }
+    if pools.is_empty() && args.ipam.ipalloc_default_subnet.is_some() {
+        return Err(ConfigError::NoRange);
     }
     pools.sort_by_key(|pool| pool.is_ipv6());
     let default_subnets = default_subnets(args.ipam.ipalloc_default_subnet, &pools)?;
     let init = match &args.ipam.ipalloc_init {
+        _ if pools.is_empty() => Init::Observer,
         IpallocInit::Consensus(count) => Init::Consensus(*count),
         IpallocInit::Seed(peers) => Init::Seed(peers.clone()),
         IpallocInit::Observer => Init::Observer,
     };
-    Ok(Some(IpamConfig {
+    Ok(IpamConfig {
+        shared: args.ipam.ipalloc_shared && !pools.is_empty(),
         pools,
         default_subnets,
         init,
-        shared: args.ipam.ipalloc_shared,
-    }))
+    })
 }
 
 /// One more pool beside those there are.
 fn pool(range: ApiCidr, pools: &[Cidr]) -> Result<Cidr, ConfigError> {
-    let pool = convert::subnet(range.subnet()).map_err(|failure| ConfigError::Range {
-        range,
-        reason: failure.error,
-    })?;
+    let wrong = |reason| ConfigError::Range { range, reason };
+    let pool = convert::subnet(range.subnet()).map_err(|failure| wrong(failure.error))?;
     if let Some(why) = pool.unfit() {
-        let reason = why.to_string();
-        return Err(ConfigError::Range { range, reason });
+        return Err(wrong(why.to_string()));
     }
     if let Some(other) = pools.iter().find(|other| other.overlaps(pool)) {
         return Err(ConfigError::Overlap(*other, pool));

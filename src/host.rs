@@ -27,7 +27,6 @@ use weft_wire::{MacAddr, Network, NetworkKey};
 
 use crate::busy_resources::retry_while_busy;
 use crate::config::Config;
-use crate::convert;
 use crate::state::{BindingState, ExposedState, Links};
 use overlap::Overlaps;
 use subnets::Subnets;
@@ -97,10 +96,7 @@ impl Host {
             )),
             ..DesiredState::default()
         })?;
-        let pools: Vec<_> = config
-            .pools()
-            .map(|pool| convert::api_cidr(&pool))
-            .collect();
+        let pools = config.ranges();
         // A socket of its own, so that nobody waits while a large routing table is read.
         let overlaps = Overlaps::watch(Netlink::new()?, &links.bridge, pools.clone());
         let mut host = Self {

@@ -20,7 +20,7 @@ use weft_cli::LaunchArgs;
 use weft_cli::launch::Password;
 use weft_dns::NameTable;
 use weft_gossip::Entry;
-use weft_ipam::{Init, Pools, PoolsConfig, Rules, Times};
+use weft_ipam::{Pools, PoolsConfig, Rules, Times};
 use weft_peer::{Macs, Peer, Settings};
 use weft_router::networks::Networks;
 use weft_router::{Identity, Psk, Router, Target};
@@ -307,17 +307,11 @@ fn pools(config: &Config, state: &State, targets: usize, now: Instant) -> anyhow
     let saved = saved?;
     let settings = PoolsConfig {
         us: config.name,
-        pools: config.pools().collect(),
-        default_subnets: config
-            .ipam
-            .as_ref()
-            .map_or_else(Vec::new, |ipam| ipam.default_subnets.clone()),
-        init: config
-            .ipam
-            .as_ref()
-            .map_or(Init::Observer, |ipam| ipam.init.clone()),
+        pools: config.ipam.pools.clone(),
+        default_subnets: config.ipam.default_subnets.clone(),
+        init: config.ipam.init.clone(),
         targets,
-        shared: config.ipam.as_ref().is_some_and(|ipam| ipam.shared),
+        shared: config.ipam.shared,
         times: Times::DEFAULT,
         rules: Rules::KEPT,
         uptime: weft_net::uptime(),
@@ -350,18 +344,16 @@ async fn networks(config: &Config, state: &State, host: &mut Host) -> Networks {
 /// The names of this host's containers, and who answers for all.
 fn names(config: &Config, state: &State) -> anyhow::Result<(NameTable, Names)> {
     let mut table = NameTable::new(config.name);
-    let Some(dns) = &config.dns else {
-        let shared = Arc::new(ArcSwap::from_pointee(table.clone()));
-        let resolver = None;
-        return Ok((table, Names::new(shared, resolver)));
-    };
-    for saved in &state.names {
-        if let Ok(name) = weft_dns::Name::new(&saved.name, &dns.domain) {
-            let _ = table.add_own(name, &saved.container, saved.addr);
+    if let Some(dns) = &config.dns {
+        for saved in &state.names {
+            if let Ok(name) = weft_dns::Name::new(&saved.name, &dns.domain) {
+                let _ = table.add_own(name, &saved.container, saved.addr);
+            }
         }
     }
     let shared = Arc::new(ArcSwap::from_pointee(table.clone()));
-    let resolver = Some(Resolver::start(dns.clone(), shared.clone())?);
+    let start = |dns| Resolver::start(dns, shared.clone());
+    let resolver = config.dns.clone().map(start).transpose()?;
     Ok((table, Names::new(shared, resolver)))
 }
 

@@ -69,8 +69,8 @@ impl Node {
     }
 
     pub(super) fn network(&self) -> Network {
-        let ipam = self.config.ipam.iter();
-        let mut subnets = ipam.flat_map(|ipam| ipam.default_subnets.iter().map(convert::api_cidr));
+        let ipam = &self.config.ipam;
+        let mut subnets = ipam.default_subnets.iter().map(convert::api_cidr);
         Network {
             key: NetworkKey::Default,
             number: 0,
@@ -81,12 +81,7 @@ impl Node {
             domain: self.config.dns.as_ref().map(|dns| dns.domain.to_string()),
             default_subnet: subnets.next(),
             default_subnet6: subnets.next(),
-            pool: self
-                .config
-                .ipam
-                .as_ref()
-                .and_then(|ipam| ipam.pools.first())
-                .map(convert::api_cidr),
+            pool: ipam.pools.first().map(convert::api_cidr),
             gateways: self.gateways(),
         }
     }
@@ -397,9 +392,8 @@ impl Node {
                 info.nickname, info.mtu, self.config.mesh.mtu
             ));
         }
-        let ours: Vec<_> = self.config.pools().collect();
         let peers = self.peer.links().info().values();
-        warnings.extend(default_ranges::warnings(&ours, peers));
+        warnings.extend(default_ranges::warnings(&self.config.ipam.pools, peers));
         for conflict in self.peer.ipam.iter().flat_map(Allocator::conflicts) {
             warnings.push(format!(
                 "{} is cut off: {} belongs to a container of {}; `weft status ipam` has the command that gives it a new address",

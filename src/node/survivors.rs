@@ -16,7 +16,6 @@ use weft_plugin::{Container, Target};
 use weft_wire::NetworkKey;
 
 use super::Node;
-use crate::convert;
 use crate::event::Failure;
 
 impl Node {
@@ -75,11 +74,7 @@ impl Node {
     async fn expose_again(&mut self) {
         let netlink = self.host.netlink();
         let found = netlink.lasting_addresses(&self.config.host.bridge).await;
-        let ranges: Vec<Cidr> = self
-            .config
-            .pools()
-            .map(|pool| convert::api_cidr(&pool))
-            .collect();
+        let ranges = self.config.ranges();
         for (addr, prefix) in found.unwrap_or_default() {
             if !ranges.iter().any(|range| range.contains(addr)) {
                 continue;
