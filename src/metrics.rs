@@ -15,7 +15,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
 use weft_api::Report;
-use weft_api::report::{ConnectionState, Ipam, Known, Overlay, Reach};
+use weft_api::report::{ConnectionState, Known, Overlay, Reach};
 
 use crate::resolver::Outcome;
 use weft_dataplane::Counters;
@@ -53,64 +53,61 @@ pub(crate) struct Counts<'a> {
 
 /// All metrics in OpenMetrics text.
 pub(crate) fn render(report: &Report, counts: &Counts<'_>) -> String {
-    let mut registry = Registry::with_prefix("weft");
-    mesh(&mut registry, report, counts.terminations);
-    gauge(
-        &mut registry,
+    let mut page = Page::new("weft");
+    mesh(&mut page, report, counts.terminations);
+    page.gauge(
         "ready",
         "1 while containers get addresses and reach other hosts, as /ready says",
         usize::from(counts.is_ready),
     );
-    counter(
-        &mut registry,
+    page.counter(
         "relayed_dropped",
         "Messages between peers, and pieces of control connections between them, that were dropped because too many came",
         counts.relayed_dropped,
     );
-    counter(
-        &mut registry,
+    page.counter(
         "connections_turned_away",
         "Control connections that were closed before their handshake was done, because too many came",
         counts.turned_away,
     );
-    registry.register_with_unit(
+    page.0.register_with_unit(
         "event_loop_longest_turn",
         "How long neighbours, names and commands had to wait for the router at most, in the last minute or two",
         Unit::Seconds,
         ConstGauge::new(counts.longest_turn.as_secs_f64()),
     );
-    gossip(&mut registry, &counts.gossip, counts.left_out);
-    fastdp(&mut registry, report, counts.datapath_changes);
-    data_path(&mut registry, counts.data);
-    services(&mut registry, report);
-    let queries = counts
-        .queries
-        .iter()
-        .map(|(outcome, count)| (outcome.label(), *count));
-    by_label(
-        &mut registry,
+    gossip(&mut page, &counts.gossip, counts.left_out);
+    fastdp(&mut page, report, counts.datapath_changes);
+    data_path(&mut page, counts.data);
+    if report.all_pools().next().is_some() {
+        ipam(&mut page, report);
+    }
+    if let Some(own) = own_names(report) {
+        page.gauge("dns_entries", "Names of containers of this host", own);
+    }
+    page.counters(
         "dns_queries",
         "DNS queries, by how they ended",
         "outcome",
-        queries,
+        counts.queries.iter().map(|(how, n)| (how.label(), *n)),
     );
     if let Some(kubernetes) = &report.kubernetes {
-        let current = Family::<Labels, Gauge>::default();
-        for (kind, is_current) in &kubernetes.current {
-            let kind = vec![("kind", kind.clone())];
-            current.get_or_create(&kind).set((*is_current).into());
-        }
-        registry.register(
+        let current = kubernetes.current.iter();
+        page.gauges(
             "kubernetes_current",
             "Whether what is known of these objects of the Kubernetes API server is how they are now",
-            current,
+            "kind",
+            current.map(|(kind, is_current)| (kind, usize::from(*is_current))),
         );
     }
-    process(&mut registry);
-    let mut text = written(&registry);
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    if let Some(bytes) = resident(&status) {
+        page.gauge("process_resident_memory_bytes", "Memory in use", bytes);
+    }
+    let mut text = page.text();
     if weft_cli::weave_name::is_heir(&report.network.bridge) {
-        let theirs = weave::registry(report, counts.terminations);
-        text = text.trim_end_matches(END).to_owned() + &written(&theirs);
+        let theirs = weave::page(report, counts.terminations);
+        text = text.trim_end_matches(END).to_owned() + &theirs.text();
     }
     text
 }
@@ -118,99 +115,62 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>) -> String {
 /// The last line of a page.
 const END: &str = "# EOF\n";
 
-fn written(registry: &Registry) -> String {
-    let mut text = String::new();
-    // Writing to a String does not fail; should it ever, say so rather than show half a page.
-    match encode(&mut text, registry) {
-        Ok(()) => text,
-        Err(_) => END.to_owned(),
-    }
-}
-
-fn mesh(registry: &mut Registry, report: &Report, terminations: u64) {
-    let connections = Family::<Labels, Gauge>::default();
-    for state in ConnectionState::ALL {
-        let count = report
-            .router
-            .connections
-            .iter()
-            .filter(|c| c.state == state)
-            .count();
-        connections
-            .get_or_create(&vec![("state", state.to_string())])
-            .set(number(count));
-    }
-    registry.register(
+fn mesh(page: &mut Page, report: &Report, terminations: u64) {
+    let router = &report.router;
+    let connections = |state| router.connections.iter().filter(move |c| c.state == state);
+    page.gauges(
         "connections",
         "Connections to other peers by state",
-        connections,
+        "state",
+        ConnectionState::ALL.map(|state| (state, connections(state).count())),
     );
-    counter(
-        registry,
+    page.counter(
         "connection_terminations",
         "Connections that ended after they were established",
         terminations,
     );
-    let peers = Family::<Labels, Gauge>::default();
-    for (label, reachable) in [("reachable", true), ("unreachable", false)] {
-        let is = |reach: Reach| (reach != Reach::Unreachable) == reachable;
-        let count = report
-            .router
-            .peers
-            .iter()
-            .filter(|p| is(p.reachable))
-            .count();
-        peers
-            .get_or_create(&vec![("state", label.to_owned())])
-            .set(number(count));
-    }
-    registry.register("peers", "Known peers, ourselves among them", peers);
-    let macs = Family::<Labels, Gauge>::default();
-    for known in Known::ALL {
-        let count = report.router.macs.iter().filter(|m| m.known == known);
-        macs.get_or_create(&vec![("known", known.to_string())])
-            .set(number(count.count()));
-    }
-    registry.register(
+    let peers = router.peers.iter();
+    let lost = peers.filter(|p| p.reachable == Reach::Unreachable).count();
+    let reached = router.peers.len() - lost;
+    page.gauges(
+        "peers",
+        "Known peers, ourselves among them",
+        "state",
+        [("reachable", reached), ("unreachable", lost)],
+    );
+    let macs = |known| router.macs.iter().filter(move |mac| mac.known == known);
+    page.gauges(
         "macs",
         "Entries of the MAC table, by how they are known",
-        macs,
+        "known",
+        Known::ALL.map(|known| (known, macs(known).count())),
     );
-    gauge(
-        registry,
+    page.gauge(
         "warnings",
         "Things somebody should look at, as `weft status` lists them",
         report.warnings.len(),
     );
 }
 
-fn gossip(
-    registry: &mut Registry,
-    counters: &weft_gossip::Counters,
-    beyond: [(&'static str, u64); 3],
-) {
-    counter(
-        registry,
+fn gossip(page: &mut Page, counters: &weft_gossip::Counters, beyond: [(&'static str, u64); 3]) {
+    page.counter(
         "gossip_sent_bytes",
         "Bytes of gossip messages to neighbours",
         counters.bytes,
     );
-    let messages = [
-        ("sent", counters.sent),
-        ("received", counters.received),
-        ("throttled", counters.throttled),
-        ("undecodable", counters.undecodable),
-    ];
-    by_label(
-        registry,
+    page.counters(
         "gossip_messages",
         "Gossip messages, by what became of them",
         "outcome",
-        messages.into_iter(),
+        [
+            ("sent", counters.sent),
+            ("received", counters.received),
+            ("throttled", counters.throttled),
+            ("undecodable", counters.undecodable),
+        ],
     );
     let left_out = [("refused", counters.refused), ("ignored", counters.ignored)];
-    by_label(
-        registry,
+    page.counters(
         "gossip_entries_left_out",
         "Parts of gossip not taken over, by why",
         "reason",
@@ -218,26 +178,23 @@ fn gossip(
     );
 }
 
-fn fastdp(registry: &mut Registry, report: &Report, changes: Changes) {
+fn fastdp(page: &mut Page, report: &Report, changes: Changes) {
     let connections = report.router.connections.iter();
-    gauge(
-        registry,
+    let by_kernel = connections.filter(|c| c.overlay == Some(Overlay::Fastdp));
+    page.gauge(
         "fastdp_connections",
         "Connections whose frames the kernel carries",
-        connections
-            .filter(|c| c.overlay == Some(Overlay::Fastdp))
-            .count(),
+        by_kernel.count(),
     );
-    by_label(
-        registry,
+    page.counters(
         "carrier_changes",
         "Times that frames to a peer began to go by the kernel, or sealed again, by which of the two",
         "carrier",
-        [("fastdp", changes.to_kernel), ("sealed", changes.to_router)].into_iter(),
+        [("fastdp", changes.to_kernel), ("sealed", changes.to_router)],
     );
 }
 
-fn data_path(registry: &mut Registry, counters: &Counters) {
+fn data_path(page: &mut Page, counters: &Counters) {
     let read = |value: &AtomicU64| value.load(Ordering::Relaxed);
     for (name, help, value) in [
         (
@@ -291,7 +248,7 @@ fn data_path(registry: &mut Registry, counters: &Counters) {
             &counters.gso_fallbacks,
         ),
     ] {
-        counter(registry, name, help, read(value));
+        page.counter(name, help, read(value));
     }
     for (name, help, value) in [
         (
@@ -305,106 +262,53 @@ fn data_path(registry: &mut Registry, counters: &Counters) {
             &counters.bytes_injected,
         ),
     ] {
-        registry.register_with_unit(name, help, Unit::Bytes, ConstCounter::new(read(value)));
+        let bytes = ConstCounter::new(read(value));
+        page.0.register_with_unit(name, help, Unit::Bytes, bytes);
     }
-    let drops = counters
-        .drops()
-        .map(|(reason, count)| (reason.label(), count));
-    by_label(
-        registry,
+    page.counters(
         "drops",
         "Frames and datagrams dropped, by reason",
         "reason",
-        drops,
+        counters.drops().map(|(reason, n)| (reason.label(), n)),
     );
 }
 
-/// One counter for each value of one label.
-fn by_label<'a>(
-    registry: &mut Registry,
-    name: &str,
-    help: &str,
-    label: &'static str,
-    counts: impl Iterator<Item = (&'a str, u64)>,
-) {
-    let family = Family::<Labels, Counter>::default();
-    for (value, count) in counts {
-        family
-            .get_or_create(&vec![(label, value.to_owned())])
-            .inc_by(count);
-    }
-    registry.register(name, help, family);
+fn ipam(page: &mut Page, report: &Report) {
+    let pools = || report.all_pools();
+    page.gauge(
+        "ipam_active_addresses",
+        "Addresses given to containers of this host",
+        pools().map(|pool| pool.active).sum::<u64>(),
+    );
+    page.gauge(
+        "ipam_pending_requests",
+        "Address requests that wait",
+        pools().flat_map(|pool| &pool.pending).count(),
+    );
+    page.gauge(
+        "ipam_conflicts",
+        "Containers cut off because another holds their address",
+        pools().flat_map(|pool| &pool.conflicts).count(),
+    );
+    let owners = pools().flat_map(|pool| &pool.owners);
+    let gone: Vec<_> = owners.filter(|owner| !owner.reachable).collect();
+    page.gauge(
+        "ipam_unreachable_addresses",
+        "Addresses owned by peers that cannot be reached",
+        gone.iter().map(|owner| owner.addresses).sum::<u64>(),
+    );
+    let gone: BTreeSet<_> = gone.iter().map(|owner| owner.peer).collect();
+    page.gauge(
+        "ipam_unreachable_owners",
+        "Peers that own addresses and cannot be reached",
+        gone.len(),
+    );
 }
 
-fn services(registry: &mut Registry, report: &Report) {
-    if report.all_pools().next().is_some() {
-        let sum = |of: fn(&Ipam) -> u64| {
-            let all = report.all_pools().map(of).sum::<u64>();
-            usize::try_from(all).unwrap_or(usize::MAX)
-        };
-        gauge(
-            registry,
-            "ipam_active_addresses",
-            "Addresses given to containers of this host",
-            sum(|ipam| ipam.active),
-        );
-        gauge(
-            registry,
-            "ipam_pending_requests",
-            "Address requests that wait",
-            sum(|ipam| ipam.pending.len() as u64),
-        );
-        gauge(
-            registry,
-            "ipam_conflicts",
-            "Containers cut off because another holds their address",
-            sum(|ipam| ipam.conflicts.len() as u64),
-        );
-        gauge(
-            registry,
-            "ipam_unreachable_addresses",
-            "Addresses owned by peers that cannot be reached",
-            sum(|ipam| {
-                let gone = ipam.owners.iter().filter(|owner| !owner.reachable);
-                gone.map(|owner| owner.addresses).sum()
-            }),
-        );
-        let owners = report.all_pools().flat_map(|ipam| &ipam.owners);
-        let gone = owners.filter(|owner| !owner.reachable);
-        let gone: BTreeSet<_> = gone.map(|owner| owner.peer).collect();
-        gauge(
-            registry,
-            "ipam_unreachable_owners",
-            "Peers that own addresses and cannot be reached",
-            gone.len(),
-        );
-    }
-    if let Some(dns) = &report.dns {
-        let own = dns
-            .entries
-            .iter()
-            .filter(|e| e.origin == report.router.name)
-            .count();
-        gauge(
-            registry,
-            "dns_entries",
-            "Names of containers of this host",
-            own,
-        );
-    }
-}
-
-/// What the kernel says of this process; absent where it says nothing.
-fn process(registry: &mut Registry) {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    if let Some(bytes) = resident(&status) {
-        gauge(
-            registry,
-            "process_resident_memory_bytes",
-            "Memory in use",
-            bytes,
-        );
-    }
+/// How many names this host's containers have; none without DNS.
+fn own_names(report: &Report) -> Option<usize> {
+    let entries = report.dns.as_ref()?.entries.iter();
+    Some(entries.filter(|e| e.origin == report.router.name).count())
 }
 
 /// Memory in use, of a file that counts it in kilobytes whatever size the kernel's pages have.
@@ -416,18 +320,66 @@ fn resident(status: &str) -> Option<usize> {
     Some(kilobytes * 1024)
 }
 
-fn gauge(registry: &mut Registry, name: &str, help: &str, value: usize) {
-    let gauge: Gauge = Gauge::default();
-    gauge.set(number(value));
-    registry.register(name, help, gauge);
+/// Metrics whose names have one prefix.
+struct Page(Registry);
+
+impl Page {
+    fn new(prefix: &str) -> Self {
+        Self(Registry::with_prefix(prefix))
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: impl TryInto<i64>) {
+        self.0.register(name, help, ConstGauge::new(number(value)));
+    }
+
+    fn counter(&mut self, name: &str, help: &str, value: u64) {
+        self.0.register(name, help, ConstCounter::new(value));
+    }
+
+    /// One gauge for each value of one label.
+    fn gauges(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &'static str,
+        counts: impl IntoIterator<Item = (impl ToString, impl TryInto<i64>)>,
+    ) {
+        let family = Family::<Labels, Gauge>::default();
+        for (value, count) in counts {
+            let labels = vec![(label, value.to_string())];
+            family.get_or_create(&labels).set(number(count));
+        }
+        self.0.register(name, help, family);
+    }
+
+    /// One counter for each value of one label.
+    fn counters<'a>(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &'static str,
+        counts: impl IntoIterator<Item = (&'a str, u64)>,
+    ) {
+        let family = Family::<Labels, Counter>::default();
+        for (value, count) in counts {
+            let labels = vec![(label, value.to_owned())];
+            family.get_or_create(&labels).inc_by(count);
+        }
+        self.0.register(name, help, family);
+    }
+
+    fn text(&self) -> String {
+        let mut text = String::new();
+        // Writing to a String does not fail; should it ever, say so rather than show half a page.
+        match encode(&mut text, &self.0) {
+            Ok(()) => text,
+            Err(_) => END.to_owned(),
+        }
+    }
 }
 
-fn counter(registry: &mut Registry, name: &str, help: &str, value: u64) {
-    registry.register(name, help, ConstCounter::new(value));
-}
-
-fn number(value: usize) -> i64 {
-    i64::try_from(value).unwrap_or(i64::MAX)
+fn number(value: impl TryInto<i64>) -> i64 {
+    value.try_into().unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

@@ -4,68 +4,55 @@ use std::collections::BTreeMap;
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
-use prometheus_client::registry::Registry;
 use weft_api::Report;
 use weft_api::report::Overlay;
 
-use super::{Labels, counter, gauge, number};
+use super::{Labels, Page, number, own_names};
 
-/// All of them, in a registry of their own: their names begin otherwise.
-pub(super) fn registry(report: &Report, terminations: u64) -> Registry {
-    let mut registry = Registry::with_prefix("weave");
-    connections(&mut registry, report);
-    counter(
-        &mut registry,
+/// All of them, on a page of their own: their names have another prefix.
+pub(super) fn page(report: &Report, terminations: u64) -> Page {
+    let mut page = Page::new("weave");
+    connections(&mut page, report);
+    page.counter(
         "connection_terminations",
         "Number of peer connections terminated",
         terminations,
     );
-    if let Some(dns) = &report.dns {
-        let own = dns.entries.iter();
-        let own = own.filter(|entry| entry.origin == report.router.name);
-        gauge(
-            &mut registry,
-            "dns_entries",
-            "Number of DNS entries of this host",
-            own.count(),
-        );
+    if let Some(own) = own_names(report) {
+        page.gauge("dns_entries", "Number of DNS entries of this host", own);
     }
     let Some(ipam) = &report.ipam else {
-        return registry;
+        return page;
     };
-    let used = Family::<Labels, Gauge>::default();
-    let label = vec![("state", "local-used".to_owned())];
-    let active = i64::try_from(ipam.active).unwrap_or(i64::MAX);
-    used.get_or_create(&label).set(active);
-    registry.register("ips", "Number of IP addresses", used);
+    let used = [("local-used", ipam.active)];
+    page.gauges("ips", "Number of IP addresses", "state", used);
     let all = ipam.range.size() as f64;
-    registry.register(
+    page.0.register(
         "max_ips",
         "Size of the range of addresses",
         ConstGauge::new(all),
     );
     let gone = ipam.owners.iter().filter(|owner| !owner.reachable);
     let gone: u64 = gone.map(|owner| owner.addresses).sum();
-    registry.register(
+    page.0.register(
         "ipam_unreachable_count",
         "Number of addresses owned by unreachable peers",
         ConstGauge::new(gone as f64),
     );
-    registry.register(
+    page.0.register(
         "ipam_unreachable_percentage",
         "Percentage of all addresses owned by unreachable peers",
         ConstGauge::new(gone as f64 / all * 100.0),
     );
-    gauge(
-        &mut registry,
+    page.gauge(
         "ipam_pending_allocates",
         "Number of requests for an address that wait",
         ipam.pending.len(),
     );
-    registry
+    page
 }
 
-fn connections(registry: &mut Registry, report: &Report) {
+fn connections(page: &mut Page, report: &Report) {
     let mut counts = BTreeMap::new();
     for connection in &report.router.connections {
         let datapath = match connection.overlay {
@@ -90,5 +77,6 @@ fn connections(registry: &mut Registry, report: &Report) {
         ];
         family.get_or_create(&labels).set(number(count));
     }
-    registry.register("connections", "Number of peer-to-peer connections", family);
+    let help = "Number of peer-to-peer connections";
+    page.0.register("connections", help, family);
 }
