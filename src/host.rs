@@ -216,7 +216,7 @@ impl Host {
     /// Has the network's bridge send frames for this MAC to us alone, instead of to every container.
     pub(crate) async fn add_remote_mac(&mut self, network: Network, mac: MacAddr) {
         self.unconfirmed.1.remove(&(network, mac));
-        let Some(Place { links, .. }) = self.networks.get(&network) else {
+        let Some(links) = self.links(network) else {
             return;
         };
         if let Some(switch) = self.upkeep.desired().await.switches.get_mut(&links.bridge) {
@@ -230,7 +230,7 @@ impl Host {
     /// Takes such an entry back.
     pub(crate) async fn forget_remote_mac(&mut self, network: Network, mac: MacAddr) {
         self.unconfirmed.1.remove(&(network, mac));
-        let Some(Place { links, .. }) = self.networks.get(&network) else {
+        let Some(links) = self.links(network) else {
             return;
         };
         if let Some(switch) = self.upkeep.desired().await.switches.get_mut(&links.bridge) {
@@ -253,8 +253,7 @@ impl Host {
     ) -> anyhow::Result<RuleChange> {
         let ours = self.overlaps.is_ours(cidr);
         let routes = weft_net::overlap::routes_to(&self.netlink, cidr.addr(), &self.bridge).await?;
-        let mut in_the_way = routes.iter().filter(|route| route.on_link || !ours);
-        if let Some(route) = in_the_way.next() {
+        if let Some(route) = routes.iter().find(|route| route.on_link || !ours) {
             bail!(
                 "{} belongs to the host's own network {route}, which it could not reach any more: choose an address of another subnet",
                 cidr.addr()
@@ -333,8 +332,7 @@ impl Host {
     pub(crate) async fn ports(&self) -> Option<BTreeSet<String>> {
         let ends = self.netlink.list_links(HOST_PREFIX).await;
         let unknown = |error: &_| debug!(%error, "the containers' ends are not known");
-        let ends = ends.inspect_err(unknown).ok()?.into_iter();
-        Some(ends.collect())
+        Some(ends.inspect_err(unknown).ok()?.into_iter().collect())
     }
 
     /// The ends of containers that are there still, whose links are put back if somebody deletes them.
@@ -355,18 +353,16 @@ impl Host {
             let learned = fdb::fdb_dump_learned(&self.netlink, &links.bridge).await;
             let unknown = |error: &_| debug!(%error, "what a bridge has learned is not known");
             let learned = learned.inspect_err(unknown).unwrap_or_default();
-            all.extend(
-                learned
-                    .into_iter()
-                    .map(|(mac, port)| ((*network, mac), port)),
-            );
+            for (mac, port) in learned {
+                all.insert((*network, mac), port);
+            }
         }
         all
     }
 
     /// What we, or a router before us, had a network's bridge know.
     async fn entries(&self, network: Network) -> BTreeSet<(Network, MacAddr)> {
-        let Some(Place { links, .. }) = self.networks.get(&network) else {
+        let Some(links) = self.links(network) else {
             return BTreeSet::new();
         };
         let entries = fdb::fdb_dump_extern(&self.netlink, &links.tap).await;
@@ -376,8 +372,7 @@ impl Host {
     }
 
     /// Warns of routes of the host that a pool is in the way of, from now on, and of what drops its packets.
-    #[expect(clippy::unused_async, reason = "the node awaits it")]
-    pub(crate) async fn check_overlap(&mut self, pool: Cidr) {
+    pub(crate) fn check_overlap(&mut self, pool: Cidr) {
         self.overlaps.add(pool);
         if pool.addr().is_ipv6() {
             self.filter.expect_ipv6();

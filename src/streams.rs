@@ -199,18 +199,23 @@ fn has_ipv6() -> bool {
     std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok()
 }
 
-/// Binds the control port.
-pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
+/// A socket of this address's family with short segments, which streams that it accepts inherit.
+fn socket_for(addr: SocketAddr) -> io::Result<TcpSocket> {
     let socket = match addr {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
+    socket2::SockRef::from(&socket).set_tcp_mss(SEGMENT)?;
+    Ok(socket)
+}
+
+/// Binds the control port.
+pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = socket_for(addr)?;
     if addr.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
         socket2::SockRef::from(&socket).set_only_v6(false)?;
     }
     socket.set_reuseaddr(true)?;
-    // Accepted streams have it from here.
-    socket2::SockRef::from(&socket).set_tcp_mss(SEGMENT)?;
     socket.bind(addr)?;
     socket.listen(128)
 }
@@ -288,12 +293,7 @@ async fn connect(
 }
 
 async fn connect_one(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
-    let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
-    socket2::SockRef::from(&socket).set_tcp_mss(SEGMENT)?;
+    let socket = socket_for(address)?;
     if let Some(source) = source.filter(|s| s.is_ipv4() == address.is_ipv4()) {
         socket.bind(SocketAddr::new(source, 0))?;
     }

@@ -275,8 +275,7 @@ impl HostVxlan {
             self.inherited = Inherited::default();
             self.narrow().await;
         }
-        let again = |(_, until): &(String, Instant)| now >= *until;
-        self.failure.take_if(|failure| again(failure));
+        self.failure.take_if(|(_, until)| now >= *until);
     }
 
     /// The router ends in order.
@@ -411,8 +410,7 @@ impl HostVxlan {
 
     /// Forgets where a MAC is, unless it is the bridge of a peer that is probed.
     async fn forget(&self, (network, mac): Key) {
-        let bridges = self.asked.keys().map(|peer| peer.to_mac());
-        if network == Network::DEFAULT && bridges.into_iter().any(|bridge| bridge == mac) {
+        if self.asked.keys().any(|peer| peer.to_mac() == mac) {
             return;
         }
         let Some(name) = self.device_of(network) else {

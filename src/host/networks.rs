@@ -35,10 +35,8 @@ impl Host {
         number: Network,
         links: Links,
     ) -> anyhow::Result<()> {
-        let tap = match self
-            .bring_up(&links, &self.note(key), NonZeroUsize::MIN)
-            .await
-        {
+        let note = self.note(key);
+        let tap = match self.bring_up(&links, &note, NonZeroUsize::MIN).await {
             Ok(tap) => tap,
             Err(error) => {
                 self.unmake(&links).await;
@@ -113,9 +111,9 @@ impl Host {
         Some((*number, &place.links))
     }
 
-    /// All bridges, that of the default network first.
-    pub(crate) fn bridges(&self) -> impl Iterator<Item = &str> {
-        self.networks.values().map(|place| &*place.links.bridge)
+    /// The bridge and the TAP of a network, if this host has it.
+    pub(crate) fn links(&self, network: Network) -> Option<&Links> {
+        self.networks.get(&network).map(|place| &place.links)
     }
 
     /// Names for the links of a network that this host was not in before: of the numbers it may have, the

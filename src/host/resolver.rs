@@ -42,11 +42,8 @@ impl Host {
 
     /// Who is to reach the resolver: containers of these pools, at every bridge.
     pub(crate) fn reach(&self, pools: &[Cidr]) -> Reach {
-        let keys = self
-            .networks
-            .values()
-            .map(|place| Arc::new(place.key.clone()));
-        let bridges = self.bridges().map(str::to_owned).zip(keys);
+        let places = self.networks.values();
+        let bridges = places.map(|place| (place.links.bridge.clone(), Arc::new(place.key.clone())));
         Reach {
             bridges: bridges.collect(),
             mac: mac(self.mac),

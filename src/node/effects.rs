@@ -42,7 +42,7 @@ impl Node {
     async fn on_effect(&mut self, effect: Effect) {
         match effect {
             Effect::Router(event) => self.on_router(event).await,
-            Effect::Ipam(event) => self.on_ipam(*event).await,
+            Effect::Ipam(event) => self.on_ipam(*event),
             Effect::KeepNames => {
                 self.share_names();
                 self.persisted.save_names(self.names.shared.load_full());
@@ -235,7 +235,7 @@ impl Node {
         self.mesh.activity.entry(conn).or_default().clone()
     }
 
-    async fn on_ipam(&mut self, event: IpamEvent) {
+    fn on_ipam(&mut self, event: IpamEvent) {
         match event {
             IpamEvent::Persist(saved) => {
                 self.persisted
@@ -246,7 +246,7 @@ impl Node {
             IpamEvent::Answer { id, result } => self.answer(id, result),
             IpamEvent::Send { to, bytes } => self.send_kept(to, bytes),
             IpamEvent::Joined(pool) => {
-                self.host.check_overlap(convert::api_cidr(&pool)).await;
+                self.host.check_overlap(convert::api_cidr(&pool));
                 self.reroute_answers();
             }
             IpamEvent::Forget(pool) => {

@@ -11,10 +11,9 @@ use weft_net::fdb::{self, Known};
 use weft_peer::Key;
 use weft_router::macs::local::Port;
 use weft_router::macs::table::Location;
-use weft_wire::{MacAddr, Network, NetworkKey};
+use weft_wire::{MacAddr, Network};
 
 use super::{Node, bindings};
-use crate::state::Links;
 
 /// How long the host is told of MACs before whatever else there is to do gets its turn: a peer may have
 /// thousands, and each costs a call of the kernel's or two.
@@ -86,22 +85,11 @@ impl Node {
         if !self.peer.macs().table().is_registered(network, mac) {
             return;
         }
-        if let Some(links) = self.links_of(network)
+        if let Some(links) = self.host.links(network)
             && let Err(error) = fdb::fdb_pin(&self.host.netlink(), mac, &links.tap).await
         {
             debug!(%mac, %network, %error, "a container of this host could hijack this MAC");
         }
-    }
-
-    /// The bridge and the TAP of a network, if this host has that.
-    fn links_of(&self, network: Network) -> Option<&Links> {
-        let mut keys = [&NetworkKey::Default]
-            .into_iter()
-            .chain(self.networks.keys());
-        keys.find_map(|key| {
-            let (number, links) = self.host.network(key)?;
-            (number == network).then_some(links)
-        })
     }
 
     /// Looks after MACs now and then: says of those in use twice, and tells bridges what they do not know any more.
@@ -124,7 +112,7 @@ impl Node {
         first.dedup_by_key(|(network, _)| *network);
         let mut complete = BTreeSet::new();
         for (network, mac) in first {
-            let Some(links) = self.links_of(network) else {
+            let Some(links) = self.host.links(network) else {
                 complete.insert(network);
                 continue;
             };
@@ -153,7 +141,7 @@ impl Node {
             let Some((network, mac)) = bindings::key(&self.networks, binding) else {
                 continue;
             };
-            let Some(links) = self.links_of(network) else {
+            let Some(links) = self.host.links(network) else {
                 continue;
             };
             let known = fdb::fdb_find(&netlink, &links.bridge, mac).await;
@@ -188,7 +176,7 @@ impl Node {
         // Filled only where the kernel cannot be asked for one.
         let mut all = None;
         for (network, mac) in keys {
-            let found = match self.links_of(network) {
+            let found = match self.host.links(network) {
                 Some(links) => fdb::fdb_find(&netlink, &links.bridge, mac).await,
                 None => Ok(None),
             };
