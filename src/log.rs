@@ -23,7 +23,7 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 use self::format::Format;
-pub(crate) use self::format::is_journal;
+pub(crate) use self::format::{is_journal, stderr};
 pub(crate) use self::setup::{begin, begin_on_stderr, pass_format_on, set as set_level};
 
 /// Lines that may wait.

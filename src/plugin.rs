@@ -8,9 +8,9 @@
 //! the one before ends when it sees that. So there is no moment without a plugin, and deleting the
 //! socket ends it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt, symlink};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -249,11 +249,7 @@ fn spawn(mut command: Command) -> io::Result<Child> {
 /// Whether our log goes where a process that outlives us may write too: to a file or the journal. Who reads
 /// it from a pipe would wait for that process as well.
 fn log_lasts() -> bool {
-    let Ok(log) = io::stderr().as_fd().try_clone_to_owned() else {
-        return false;
-    };
-    let log = File::from(log).metadata();
-    log.is_ok_and(|log| log.is_file() || log::is_journal(&log))
+    log::stderr().is_ok_and(|(_, log)| log.is_file() || log::is_journal(&log))
 }
 
 /// A log of its own for such a process, which we pass on as long as we run. It never waits for us.

@@ -31,9 +31,10 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 use thiserror::Error;
+use weft_api::Cidr;
 use weft_ipam::Saved;
 use weft_router::Identity;
-use weft_wire::{Malformed, NetworkKey};
+use weft_wire::{Malformed, NetworkKey, PeerName};
 use zeroize::Zeroizing;
 
 use crate::machine_identity::Machine;
@@ -298,13 +299,22 @@ impl State {
 
     /// The static key pair; `None` if what is kept is none.
     pub(crate) fn identity(&self) -> Option<Identity> {
-        let secret = Zeroizing::new(unhex(&self.secret)?);
-        let secret = <[u8; 32]>::try_from(secret.as_slice()).ok()?;
-        Some(Identity::from_secret(Zeroizing::new(secret)))
+        unhex_key(&self.secret).map(Identity::from_secret)
     }
-}
 
-impl State {
+    /// The addresses of the host in the network.
+    pub(crate) fn exposed_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let cidrs = self.exposed.iter().map(|exposed| exposed.cidr.parse());
+        cidrs.flatten().map(Cidr::addr)
+    }
+
+    /// The Kubernetes node of each peer.
+    pub(crate) fn nodes_of_peers(&self) -> BTreeMap<PeerName, String> {
+        let nodes = self.kubernetes_nodes.iter();
+        let nodes = nodes.filter_map(|(peer, node)| Some((peer.parse().ok()?, node.clone())));
+        nodes.collect()
+    }
+
     /// Puts all pools into the form that the router writes.
     ///
     /// # Errors
@@ -371,7 +381,13 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
+/// A key of 32 bytes; `None` if the text is anything else.
+pub(crate) fn unhex_key(text: &str) -> Option<Zeroizing<[u8; 32]>> {
+    let key = Zeroizing::new(unhex(text)?);
+    key.as_slice().try_into().ok().map(Zeroizing::new)
+}
+
+fn unhex(text: &str) -> Option<Vec<u8>> {
     let digits: Option<Vec<u8>> = text
         .chars()
         .map(|c| c.to_digit(16).and_then(|d| u8::try_from(d).ok()))

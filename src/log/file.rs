@@ -1,10 +1,11 @@
 //! The router's log file, which stays short: what is older goes to `weft.log.1` in its place.
 
 use std::fs::{self, File};
-use std::io::{self, Stderr, Write};
-use std::os::fd::AsFd as _;
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+
+use super::format::stderr;
 
 /// Bytes after which the file begins anew.
 const MOST: u64 = 1 << 20;
@@ -12,24 +13,21 @@ const MOST: u64 = 1 << 20;
 /// Standard error, and the log file if that is what it is: `weft launch` makes it so, and whoever runs the router in
 /// the foreground may not.
 pub(super) struct Output {
-    stderr: Stderr,
     file: Option<(File, PathBuf)>,
 }
 
 impl Output {
     /// The log file, if it is one, has one of these paths.
     pub(super) fn new(paths: &[PathBuf]) -> Self {
-        let stderr = io::stderr();
-        let mut found = paths.iter();
-        let file = found.find_map(|path| Some((own(&stderr, path)?, path.clone())));
-        Self { stderr, file }
+        let file = paths.iter().find_map(|at| Some((own(at)?, at.clone())));
+        Self { file }
     }
 }
 
 /// What standard error writes to, if that is the file with this path.
-fn own(stderr: &Stderr, path: &Path) -> Option<File> {
-    let file = File::from(stderr.as_fd().try_clone_to_owned().ok()?);
-    let (this, that) = (file.metadata().ok()?, fs::metadata(path).ok()?);
+fn own(path: &Path) -> Option<File> {
+    let (file, this) = stderr().ok()?;
+    let that = fs::metadata(path).ok()?;
     ((this.dev(), this.ino()) == (that.dev(), that.ino())).then_some(file)
 }
 
@@ -39,11 +37,11 @@ impl Write for Output {
             // One that cannot be shortened, on a full disk perhaps, is written to all the same.
             let _ = shorten(file, path);
         }
-        self.stderr.write(bytes)
+        io::stderr().write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.stderr.flush()
+        io::stderr().flush()
     }
 }
 

@@ -29,9 +29,7 @@ impl Format {
 
     /// What fits where standard error leads.
     pub(super) fn of_stderr(json: bool) -> Self {
-        let stderr = io::stderr().as_fd().try_clone_to_owned();
-        let stderr = stderr.and_then(|stderr| File::from(stderr).metadata());
-        let journal = stderr.is_ok_and(|file| is_journal(&file));
+        let journal = stderr().is_ok_and(|(_, metadata)| is_journal(&metadata));
         Self { json, journal }
     }
 
@@ -65,6 +63,12 @@ impl Format {
             Level::DEBUG | Level::TRACE => "<7>",
         }
     }
+}
+
+/// The file that standard error leads to.
+pub(crate) fn stderr() -> io::Result<(File, Metadata)> {
+    let file = File::from(io::stderr().as_fd().try_clone_to_owned()?);
+    file.metadata().map(|metadata| (file, metadata))
 }
 
 /// Whether what is written to a file goes to systemd's journal. Whoever is started from a service inherits the variable,

@@ -43,7 +43,7 @@ pub(crate) fn registered(
     let bindings = state.bindings.iter();
     let bindings = bindings.filter_map(|b| Some((key(networks, b)?, b.addresses.clone())));
     let host = (Network::DEFAULT, config.name.to_mac());
-    let host = Some((host, exposed(&state.exposed))).filter(|(_, a)| !a.is_empty());
+    let host = Some((host, exposed(state))).filter(|(_, a)| !a.is_empty());
     bindings.chain(host).collect()
 }
 
@@ -188,7 +188,7 @@ impl Node {
     pub(super) fn bind_host(&mut self) {
         self.containers.note_change();
         let key = (Network::DEFAULT, self.config.name.to_mac());
-        let addresses = exposed(&self.persisted.state.exposed);
+        let addresses = exposed(&self.persisted.state);
         if addresses.is_empty() && !self.gateways.is_host() {
             self.unregister(key);
         } else if let Err(failure) = self.register(key, &addresses) {
@@ -282,10 +282,8 @@ fn check(body: &api::Bind) -> Result<(), Failure> {
     Ok(())
 }
 
-fn exposed(exposed: &[ExposedState]) -> Vec<IpAddr> {
-    let cidrs = exposed.iter().filter_map(|e| e.cidr.parse::<Cidr>().ok());
-    cidrs
-        .map(|cidr| cidr.addr())
-        .take(api::Bind::MAX_ADDRESSES)
-        .collect()
+/// As many of the host's addresses as others are told of.
+fn exposed(state: &State) -> Vec<IpAddr> {
+    let addresses = state.exposed_addresses();
+    addresses.take(api::Bind::MAX_ADDRESSES).collect()
 }

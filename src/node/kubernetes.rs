@@ -207,7 +207,7 @@ impl Node {
         };
         let mut reachable = self.peer.reachable();
         reachable.insert(self.config.name);
-        let mut places = places(&self.persisted.state.kubernetes_nodes);
+        let mut places = self.persisted.state.nodes_of_peers();
         places.insert(self.config.name, own);
         let peers = self.peer.links().info().iter();
         for (peer, info) in peers.filter(|(peer, _)| reachable.contains(peer)) {
@@ -239,11 +239,4 @@ impl Node {
             self.persisted.save();
         }
     }
-}
-
-fn places(kept: &BTreeMap<String, String>) -> BTreeMap<PeerName, String> {
-    let places = kept.iter();
-    places
-        .filter_map(|(peer, node)| Some((peer.parse().ok()?, node.clone())))
-        .collect()
 }

@@ -18,12 +18,11 @@ use weft_api::types as api;
 use weft_gossip::{Entry, PasswordEntry};
 use weft_router::{PasswordId, Psk};
 use weft_wire::PeerName;
-use zeroize::Zeroizing;
 
 use super::Node;
 use crate::event::Failure;
 use crate::run::{horizon, unix_seconds};
-use crate::state::{PasswordState, hex, unhex};
+use crate::state::{PasswordState, hex, unhex_key};
 
 /// The most passwords remembered, removed ones included. There are rarely more than two.
 const MAX_PASSWORDS: usize = 32;
@@ -159,9 +158,7 @@ impl Passwords {
 
 /// The key of a password, as state and peers have it.
 pub(super) fn key_from_hex(text: &str) -> Option<Psk> {
-    let key = Zeroizing::new(unhex(text)?);
-    let key = <[u8; 32]>::try_from(key.as_slice()).ok()?;
-    Some(Psk::from_bytes(Zeroizing::new(key)))
+    unhex_key(text).map(Psk::from_bytes)
 }
 
 impl Node {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_api::policy::Source;
-use weft_api::{Cidr, ContainerId};
+use weft_api::ContainerId;
 use weft_net::ruleset::{Ordered, Ruleset};
 use weft_policy::{Namespaces, Policy, PolicyId, compile};
 
@@ -164,14 +164,9 @@ impl Node {
 
     /// The addresses by which containers talk to this host itself.
     fn own_addresses(&self) -> Vec<IpAddr> {
-        let exposed = self.persisted.state.exposed.iter();
-        let exposed = exposed.filter_map(|e| e.cidr.parse::<Cidr>().ok());
+        let exposed = self.persisted.state.exposed_addresses();
         let resolver = self.config.dns.iter().map(|dns| dns.address.into());
         let gateways = self.gateways.own_addresses();
-        exposed
-            .map(Cidr::addr)
-            .chain(resolver)
-            .chain(gateways)
-            .collect()
+        exposed.chain(resolver).chain(gateways).collect()
     }
 }

@@ -121,9 +121,7 @@ fn in_use(state: &State) -> impl Iterator<Item = (IpAddr, &str)> {
         let addresses = binding.addresses.iter();
         addresses.map(|addr| (*addr, binding.container.as_str()))
     });
-    let exposed = state.exposed.iter();
-    let exposed = exposed.filter_map(|exposed| exposed.cidr.parse::<Cidr>().ok());
-    of_containers.chain(exposed.map(|cidr| (cidr.addr(), "this host")))
+    of_containers.chain(state.exposed_addresses().map(|addr| (addr, "this host")))
 }
 
 fn flaws<'a>(

@@ -168,13 +168,9 @@ fn nicknames(state: &State, socket: &Path) -> Nicknames {
 }
 
 fn nicknames_kept(state: &State) -> Nicknames {
-    let nodes = state.kubernetes_nodes.iter();
-    let nodes = nodes.filter_map(|(peer, node)| Some((peer.parse().ok()?, node.clone())));
-    let us = state
-        .pools
-        .values()
-        .filter_map(|pool| Some(pool.saved().ok()?.us));
-    nodes
-        .chain(us.map(|us| (us, "this host".to_owned())))
-        .collect()
+    let mut nicknames = state.nodes_of_peers();
+    for saved in state.pools.values().filter_map(|pool| pool.saved().ok()) {
+        nicknames.insert(saved.us, "this host".to_owned());
+    }
+    nicknames
 }
