@@ -56,8 +56,7 @@ impl Passwords {
     /// Why the password that was given does not hold any more, if so.
     pub(crate) fn objection(&self, given: Option<&Psk>) -> Option<String> {
         let id = given?.id().to_string();
-        let removed = self.all.get(&id)?.key.is_none();
-        removed.then(|| {
+        self.is_removed(&id).then(|| {
             format!(
                 "the password {id}, with which this host was launched, was replaced: the new one is used. Put it where the old one is read from"
             )
@@ -99,11 +98,9 @@ impl Passwords {
         if !self.is_full() {
             return true;
         }
-        let oldest = self.oldest_removed();
-        let oldest = oldest.filter(|(_, since)| *since < newcomer.since);
-        match oldest.map(|(id, _)| id.clone()) {
-            Some(id) => self.all.remove(&id).is_some(),
-            None => false,
+        match self.oldest_removed() {
+            Some((id, since)) if since < newcomer.since => self.all.remove(&id).is_some(),
+            Some(_) | None => false,
         }
     }
 
@@ -112,13 +109,10 @@ impl Passwords {
     }
 
     /// The password that was removed first, and when.
-    fn oldest_removed(&self) -> Option<(&String, u64)> {
-        let removed = self
-            .all
-            .iter()
-            .filter(|(_, password)| password.key.is_none());
-        let since = removed.map(|(id, password)| (id, password.since));
-        since.min_by_key(|(_, since)| *since)
+    fn oldest_removed(&self) -> Option<(String, u64)> {
+        let removed = self.all.iter().filter(|(_, p)| p.key.is_none());
+        let (id, oldest) = removed.min_by_key(|(_, password)| password.since)?;
+        Some((id.clone(), oldest.since))
     }
 
     /// When a password that is new now is said to be added: after the one that has to make room for it, whatever time a peer
@@ -147,12 +141,12 @@ impl Passwords {
         self.all.contains_key(id)
     }
 
+    fn is_removed(&self, id: &str) -> bool {
+        self.all.get(id).is_some_and(|known| known.key.is_none())
+    }
+
     pub(super) fn live(&self) -> impl Iterator<Item = &String> {
-        let live = self
-            .all
-            .iter()
-            .filter(|(_, password)| password.key.is_some());
-        live.map(|(id, _)| id)
+        self.all.keys().filter(|id| !self.is_removed(id))
     }
 }
 
@@ -168,13 +162,8 @@ impl Node {
             return Err(Failure::bad("this network has no password")
                 .hint("stop weft on all hosts, and launch them with one"));
         }
-        let id = psk.id();
-        if self
-            .passwords
-            .all
-            .get(&id.to_string())
-            .is_some_and(|p| p.key.is_none())
-        {
+        let id = psk.id().to_string();
+        if self.passwords.is_removed(&id) {
             return Err(
                 Failure::taken("this password was removed, and does not come back")
                     .hint("take another one: `weft password add` makes it"),
@@ -184,16 +173,16 @@ impl Node {
             key: Some(hex(psk.bytes())),
             since: self.passwords.next(unix_seconds()),
         };
-        if self.passwords.learn(&id.to_string(), password) {
+        if self.passwords.learn(&id, password) {
             info!(%id, "a password was added");
             self.passwords_changed();
-        } else if !self.passwords.knows(&id.to_string()) {
+        } else if !self.passwords.knows(&id) {
             return Err(
                 Failure::taken(format!("there are {MAX_PASSWORDS} passwords already"))
                     .hint("`weft password list` shows them: remove those that nobody needs"),
             );
         }
-        Ok(api::AddedPassword { id: id.to_string() })
+        Ok(api::AddedPassword { id })
     }
 
     /// A password lets nobody in any more. Those who know no other one are named, unless they are given up.
@@ -229,12 +218,8 @@ impl Node {
     /// Peers within reach that know no password but this one.
     fn without(&self, live: &BTreeSet<String>, id: &str) -> Vec<String> {
         let knows_another = |peer: &PeerName| {
-            let known = self.passwords.known.get(peer);
-            known.is_some_and(|known| {
-                known
-                    .iter()
-                    .any(|other| other != id && live.contains(other))
-            })
+            let mut known = self.passwords.known.get(peer).into_iter().flatten();
+            known.any(|other| other != id && live.contains(other))
         };
         let reachable = self.peer.reachable().into_iter();
         self.called(reachable.filter(|peer| !knows_another(peer)))
