@@ -67,12 +67,8 @@ pub(crate) struct Kubernetes {
 impl Kubernetes {
     /// Begins to follow what the API server tells, with what it told the last run.
     pub(crate) fn start(config: KubernetesConfig, inputs: mpsc::Sender<Input>) -> io::Result<Self> {
-        let KubernetesConfig {
-            account,
-            node,
-            state_dir,
-        } = config;
-        let client = Client::new(account);
+        let (node, state_dir) = (config.node, config.state_dir);
+        let client = Client::new(config.account);
         let (sender, view) = watch::channel(kept::load(&state_dir));
         let runtime = executor::new()?;
         let thread = runtime.handle().clone();

@@ -8,7 +8,6 @@ use std::time::Instant;
 
 use tracing::info;
 use weft_api::ContainerId;
-use weft_dns::Filter;
 use weft_plugin::find::{Ended, ended};
 
 use super::Node;
@@ -29,11 +28,7 @@ impl Node {
                         container = id,
                         "the process has ended: its addresses and names are freed"
                     );
-                    let all = Filter {
-                        container: Some(id.to_owned()),
-                        ..Filter::default()
-                    };
-                    self.peer.remove_names(&all, Instant::now());
+                    self.remove_names_of(id);
                     let held = convert::container(&container);
                     self.peer.ipam.free_all(&held, Instant::now());
                     self.forget_labels_if_bare(&container);

@@ -96,14 +96,13 @@ impl Gateways {
     }
 
     fn all(&self) -> Vec<Arc<Gateway>> {
-        let all = self.shared.objects();
-        all.map(|(gateway, _)| gateway.clone()).collect()
+        self.shared.all().cloned().collect()
     }
 
     /// The labels by which they choose containers.
     pub(super) fn label_keys(&self) -> impl Iterator<Item = &str> {
-        let all = self.shared.objects();
-        all.flat_map(|(gateway, _)| gateway.spec().labels.keys().map(String::as_str))
+        let all = self.shared.all();
+        all.flat_map(|gateway| gateway.spec().labels.keys().map(String::as_str))
     }
 
     /// The addresses in the network that this host has or may get.
@@ -286,13 +285,12 @@ impl Node {
     }
 
     fn within_reach(&self, name: &str) -> impl Iterator<Item = (PeerName, &CarrierEntry)> {
-        let reached = self.peer.router.routes().unicast.clone();
+        let reached = &self.peer.router.routes().unicast;
         let first = (name.to_owned(), PeerName::from_bytes([0; 6]));
         let reported = self.gateways.others.range(first..);
-        let name = name.to_owned();
-        let reported = reported.take_while(move |((of, _), _)| *of == name);
         reported
-            .filter(move |((_, peer), _)| reached.contains_key(peer))
+            .take_while(move |((of, _), _)| of == name)
+            .filter(|((_, peer), _)| reached.contains_key(peer))
             .map(|((_, peer), reported)| (*peer, reported))
     }
 

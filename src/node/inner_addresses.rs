@@ -34,10 +34,8 @@ impl Node {
         for (number, ((id, addr), prefix)) in wanted.into_iter().enumerate() {
             let holder = weft_ipam::ContainerId::new(&id);
             let held = self.peer.ipam.lookup(&holder);
-            let ranges = self.peer.ipam.iter().flat_map(|a| a.usable_ranges(now));
-            let is_ours = ranges
-                .into_iter()
-                .any(|(first, last)| (first..=last).contains(&addr));
+            let ranges = || self.peer.ipam.iter().flat_map(|a| a.usable_ranges(now));
+            let is_ours = ranges().any(|(first, last)| (first..=last).contains(&addr));
             if is_ours && !held.iter().any(|(has, _)| *has == addr) {
                 debug!(id, %addr, "holding its address");
                 // Nobody waits for the answer, and requests of the API are numbered from the other end.
@@ -49,11 +47,11 @@ impl Node {
 
     /// All there are, with the prefixes of their subnets.
     fn inner_addresses(&self) -> BTreeMap<InnerAddress, u8> {
-        let gateways = self.gateways.shared.objects().map(|(gateway, _)| {
+        let gateways = self.gateways.shared.all().map(|gateway| {
             let id = format!("{GATEWAY}{}", gateway.spec().name);
             (id, gateway.inner())
         });
-        let services = self.services.shared.objects().flat_map(|(service, _)| {
+        let services = self.services.shared.all().flat_map(|service| {
             let id = format!("{SERVICE}{}", service.spec().name);
             let addresses = service.spec().addresses.iter();
             addresses.map(move |cidr| (id.clone(), *cidr))

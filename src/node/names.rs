@@ -113,6 +113,15 @@ impl Node {
         })
     }
 
+    /// Removes all names of a container from the name table.
+    pub(super) fn remove_names_of(&mut self, container: &str) {
+        let all = Filter {
+            container: Some(container.to_owned()),
+            ..Filter::default()
+        };
+        self.peer.remove_names(&all, Instant::now());
+    }
+
     pub(super) fn find_name(&self, name: &str) -> Result<api::Found, Failure> {
         let name = self.name(name)?;
         let service = self.services.names().lookup(&name);

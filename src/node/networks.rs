@@ -126,8 +126,7 @@ impl Node {
 
     /// A container that holds no address uses no network.
     pub(super) async fn leave_if_bare(&mut self, container: &ContainerId) {
-        let id = crate::convert::container(container);
-        if !self.peer.ipam.lookup(&id).is_empty() {
+        if self.has_address(container.as_str()) {
             return;
         }
         for key in self.networks_used_by(container.as_str()) {
@@ -226,16 +225,9 @@ impl Node {
 
     /// What is known of the MACs in a network, for a bridge that is new.
     async fn place_macs_of(&mut self, network: Network) {
-        let macs = self
-            .peer
-            .macs()
-            .table()
-            .iter()
-            .filter(|entry| entry.network == network);
-        let macs: Vec<_> = macs.map(|entry| (entry.mac, entry.location)).collect();
-        for (mac, location) in macs {
-            if matches!(location, Location::Peer(_)) {
-                self.host.add_remote_mac(network, mac).await;
+        for entry in self.peer.macs().table().iter() {
+            if entry.network == network && matches!(entry.location, Location::Peer(_)) {
+                self.host.add_remote_mac(network, entry.mac).await;
             }
         }
     }

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_api::policy::Source;
 use weft_api::ContainerId;
+use weft_api::policy::Source;
 use weft_net::ruleset::{Ordered, Ruleset};
 use weft_policy::{Namespaces, Policy, PolicyId, compile};
 
@@ -58,11 +58,6 @@ impl Policies {
         Some(format!("policies are not in force on this host: {trouble}"))
     }
 
-    /// How many there are.
-    pub(super) fn count(&self) -> usize {
-        self.all().count()
-    }
-
     /// Whether there are any.
     pub(super) fn has_any(&self) -> bool {
         self.shared.has_any() || !self.served.is_empty()
@@ -70,8 +65,8 @@ impl Policies {
 
     /// All that hold here, wherever they come from.
     pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Policy>> {
-        let shared = self.shared.objects().map(|(policy, _)| policy);
-        shared.chain(self.served.iter().map(|(policy, _)| policy))
+        let served = self.served.iter().map(|(policy, _)| policy);
+        self.shared.all().chain(served)
     }
 
     /// Why a policy is not removed, which is `missing` among those that can be.

@@ -5,8 +5,8 @@
 //!
 //! Invariant: nothing is kept for a container that holds no address.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::time::Instant;
 
 use tracing::warn;
 use weft_api::ContainerId;
@@ -54,11 +54,7 @@ impl Node {
             self.persisted.state.suspended_names.extend(names);
             self.persisted.save();
         }
-        let all = Filter {
-            container: Some(container.to_owned()),
-            ..Filter::default()
-        };
-        self.peer.remove_names(&all, Instant::now());
+        self.remove_names_of(container);
     }
 
     /// Gives a container that has an interface again its names back.
@@ -111,9 +107,7 @@ impl Node {
         let state = &self.persisted.state;
         let kept = state.attachments.keys();
         let named = state.suspended_names.iter().map(|name| &name.container);
-        let mut containers: Vec<String> = kept.chain(named).cloned().collect();
-        containers.sort_unstable();
-        containers.dedup();
+        let mut containers: BTreeSet<String> = kept.chain(named).cloned().collect();
         containers.retain(|container| !self.has_address(container));
         for container in containers {
             forget(&mut self.persisted.state, &container, |_| false);

@@ -62,8 +62,8 @@ impl Services {
 
     /// The labels that decide which containers serve.
     pub(super) fn label_keys(&self) -> impl Iterator<Item = &str> {
-        let all = self.shared.objects();
-        let own = all.flat_map(|(service, _)| service.spec().labels.keys().map(String::as_str));
+        let all = self.shared.all();
+        let own = all.flat_map(|service| service.spec().labels.keys().map(String::as_str));
         own.chain(self.shared.has_any().then_some(HEALTH_LABEL))
     }
 
@@ -92,8 +92,7 @@ impl Node {
             return;
         }
         self.name_services();
-        let services = self.services.shared.objects();
-        let services: Vec<Arc<Service>> = services.map(|(service, _)| service.clone()).collect();
+        let services: Vec<Arc<Service>> = self.services.shared.all().cloned().collect();
         let candidates = self.service_candidates();
         let make = Arc::new(move || {
             let balanced = services.iter().map(|service| candidates.balance(service));
@@ -133,14 +132,10 @@ impl Node {
         let Some(dns) = &self.config.dns else {
             return;
         };
-        let services = self.services.shared.objects();
-        let names = services.filter_map(|(service, _)| {
-            let spec = service.spec();
-            let addresses = spec.addresses.iter().map(|cidr| cidr.addr());
-            Some((
-                Name::new(&spec.name, &dns.domain).ok()?,
-                addresses.collect(),
-            ))
+        let names = self.services.shared.all().filter_map(|service| {
+            let name = Name::new(&service.spec().name, &dns.domain).ok()?;
+            let addresses = service.spec().addresses.iter().map(|cidr| cidr.addr());
+            Some((name, addresses.collect()))
         });
         let names: FixedNames = names.collect();
         if *self.services.names != names {
@@ -152,7 +147,7 @@ impl Node {
     /// Applies a service on all hosts.
     pub(super) fn apply_service(&mut self, service: Service) -> Result<(), Failure> {
         let name = &service.spec().name;
-        let all: Vec<_> = self.services.shared.objects().map(|(one, _)| one).collect();
+        let all: Vec<_> = self.services.shared.all().collect();
         let before = all.iter().find(|one| one.spec().name == *name);
         for other in all.iter().filter(|one| one.spec().name != *name) {
             // Networks that were joined may both have one. Whoever has it already keeps it.
@@ -196,7 +191,7 @@ impl Node {
 
     /// What somebody should look at, of all services.
     pub(super) fn service_warnings(&self) -> Vec<String> {
-        let all = || self.services.shared.objects().map(|(service, _)| service);
+        let all = || self.services.shared.all();
         let overshadowed = all().filter_map(|service| overshadowed(service, all()));
         overshadowed.chain(self.client_trouble()).collect()
     }

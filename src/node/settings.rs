@@ -6,6 +6,7 @@ use std::time::Instant;
 use tracing::{info, warn};
 use weft_api::types::Setting;
 use weft_cli::{LaunchArgs, values};
+use weft_router::Target;
 
 use super::Node;
 use crate::event::Failure;
@@ -114,11 +115,10 @@ impl Node {
         let now: BTreeSet<&str> = given.iter().map(String::as_str).collect();
         let parsed = |of: &BTreeSet<&str>, than: &BTreeSet<&str>| {
             let targets = of.difference(than).map(|peer| peer.parse());
-            targets.collect::<Result<Vec<_>, _>>()
+            let targets: Result<Vec<Target>, _> = targets.collect();
+            targets.map_err(|error| error.to_string())
         };
-        let wrong = |error: weft_router::ParseTargetError| error.to_string();
-        let (new, gone) = (parsed(&now, &before), parsed(&before, &now));
-        let (new, gone) = (new.map_err(wrong)?, gone.map_err(wrong)?);
+        let (new, gone) = (parsed(&now, &before)?, parsed(&before, &now)?);
         let now = Instant::now();
         self.peer.router.connect(&new, false, now);
         self.peer.router.forget(&gone, now);

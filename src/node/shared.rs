@@ -48,6 +48,11 @@ impl<T: Object + Clone> SharedObjects<T> {
         }
     }
 
+    /// All of them, in the order of their ids.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<T>> {
+        self.set.objects().map(|(object, _)| object)
+    }
+
     /// Whether there are any.
     pub(super) fn has_any(&self) -> bool {
         self.set.objects().next().is_some()

@@ -44,7 +44,7 @@ impl Node {
                 .as_ref()
                 .map(|p| p.display().to_string()),
             networks: self.network_report(),
-            policies: self.policies.count(),
+            policies: self.policies.all().count(),
             unlabelled: self.unlabelled(),
             kubernetes: self.cluster.report(),
             warnings: self.warnings(),

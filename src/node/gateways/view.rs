@@ -34,12 +34,8 @@ impl Node {
         let all = others
             .map(|(peer, reported)| (peer, reported.since))
             .chain(own);
-        let nickname = |peer| match peer == self.config.name {
-            true => self.config.nickname.to_string(),
-            false => self.nickname_of(peer),
-        };
         let ranked = all.filter_map(|(peer, since)| {
-            let nickname = nickname(peer);
+            let nickname = self.nickname_of(peer);
             let rank: Rank = gateway.rank(peer, &nickname)?;
             let carrier = api::Carrier {
                 peer,
@@ -95,12 +91,9 @@ impl Node {
         let mut warnings = Vec::new();
         for gateway in self.gateways.all() {
             let name = &gateway.spec().name;
-            if let [why, more @ ..] = &self.gateway_trouble(&gateway)[..] {
-                let more = match more {
-                    [] => String::new(),
-                    more => format!("; {}", more.join("; ")),
-                };
-                warnings.push(format!("gateway {name}: {why}{more}"));
+            let trouble = self.gateway_trouble(&gateway);
+            if !trouble.is_empty() {
+                warnings.push(format!("gateway {name}: {}", trouble.join("; ")));
             }
         }
         let trouble = self.gateways.routes.trouble();
