@@ -10,8 +10,8 @@ use std::time::Instant;
 use weft_api::report as out;
 use weft_api::{Cidr as ApiCidr, ContainerId as ApiContainer};
 use weft_ipam::{
-    AddPoolError, Addr, AddressRequest, Allocator, Cidr, ContainerId, Elector, PendingRequest,
-    PendingTakeover, RemovePoolError, RequestError, Status,
+    AddPoolError, Addr, AddressRequest, Allocator, Cidr, ContainerId, PendingRequest,
+    RemovePoolError, RequestError,
 };
 use weft_router::{
     ConnectionState, ConnectionStatus, DatapathStatus, Target, TargetState, TargetStatus,
@@ -129,6 +129,7 @@ pub(crate) fn connection(
         ConnectionState::Established | ConnectionState::Pending
     );
     let by_kernel = status.datapath_status == DatapathStatus::Kernel;
+    let suite = status.suite.filter(|_| !by_kernel);
     let info = match status.datapath_status {
         DatapathStatus::Sealed(Some(why))
             if status.state == ConnectionState::Established && status.info.is_empty() =>
@@ -156,17 +157,11 @@ pub(crate) fn connection(
         } else {
             out::Overlay::Udp
         }),
-        encrypted: status
-            .suite
-            .filter(|_| !by_kernel)
-            .map(|suite| match suite {
-                Suite::ChaCha20Poly1305 => out::Suite::ChaCha20Poly1305,
-                Suite::Aes256Gcm | Suite::Aegis256 | Suite::Aegis256X2 => out::Suite::Aes256Gcm,
-            }),
-        cipher: status
-            .suite
-            .filter(|_| !by_kernel)
-            .map(|suite| suite.label().to_owned()),
+        encrypted: suite.map(|suite| match suite {
+            Suite::ChaCha20Poly1305 => out::Suite::ChaCha20Poly1305,
+            Suite::Aes256Gcm | Suite::Aegis256 | Suite::Aegis256X2 => out::Suite::Aes256Gcm,
+        }),
+        cipher: suite.map(|suite| suite.label().to_owned()),
         rtt_us: status
             .rtt
             .map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
@@ -179,82 +174,56 @@ pub(crate) fn connection(
 }
 
 /// The address section of the report.
-pub(crate) fn ipam(
-    ipam: &Allocator,
-    status: &Status,
-    nicknames: &BTreeMap<PeerName, String>,
-) -> out::Ipam {
+pub(crate) fn ipam(ipam: &Allocator, nicknames: &BTreeMap<PeerName, String>) -> out::Ipam {
+    let status = ipam.status();
     let nick = |peer: PeerName| nicknames.get(&peer).cloned().unwrap_or_default();
-    out::Ipam {
-        electors: status
-            .electors
-            .iter()
-            .map(|e| elector(e, nick(e.peer)))
-            .collect(),
-        fenced: !status.leased,
-        reclaims: status
-            .takeovers
-            .iter()
-            .map(|t| takeover(t, nick(t.peer)))
-            .collect(),
-        status: status.state.to_string(),
-        range: api_cidr(&status.pool),
-        default_subnet: api_cidr(&status.default_subnet),
-        owners: status
-            .owners
-            .iter()
-            .map(|owner| out::Owner {
-                peer: owner.peer,
-                nickname: nick(owner.peer),
-                addresses: countable(owner.addresses),
-                permille: (owner.percent * 10.0).round() as u16,
-                reachable: owner.reachable,
-            })
-            .collect(),
-        active: status.active as u64,
-        holders: ipam
-            .holders()
-            .filter_map(|(container, addr, prefix)| {
-                let container = ApiContainer::new(container.as_str()).ok()?;
-                Some(out::Holder {
-                    container,
-                    cidr: cidr(addr, prefix),
-                })
-            })
-            .collect(),
-        pending: status.pending.iter().filter_map(pending).collect(),
-        conflicts: status
-            .conflicts
-            .iter()
-            .filter_map(|conflict| {
-                Some(out::Conflict {
-                    container: ApiContainer::new(conflict.container.as_str()).ok()?,
-                    cidr: cidr(conflict.addr, conflict.prefix),
-                    holder: conflict.holder,
-                    nickname: nick(conflict.holder),
-                })
-            })
-            .collect(),
-    }
-}
-
-fn elector(elector: &Elector, nickname: String) -> out::Elector {
-    out::Elector {
+    let electors = status.electors.iter().map(|elector| out::Elector {
         peer: elector.peer,
-        nickname,
+        nickname: nick(elector.peer),
         reachable: elector.reachable,
         acked_s: elector.acked.map(|age| age.as_secs()),
         refuses: elector.refuses,
-    }
-}
-
-fn takeover(takeover: &PendingTakeover, nickname: String) -> out::Reclaim {
-    out::Reclaim {
+    });
+    let reclaims = status.takeovers.iter().map(|takeover| out::Reclaim {
         peer: takeover.peer,
-        nickname,
+        nickname: nick(takeover.peer),
         silent_s: takeover.silent.as_secs(),
         left_s: takeover.left.as_secs(),
         quorum: takeover.quorum,
+    });
+    let owners = status.owners.iter().map(|owner| out::Owner {
+        peer: owner.peer,
+        nickname: nick(owner.peer),
+        addresses: countable(owner.addresses),
+        permille: (owner.percent * 10.0).round() as u16,
+        reachable: owner.reachable,
+    });
+    let holders = ipam.holders().filter_map(|(container, addr, prefix)| {
+        Some(out::Holder {
+            container: ApiContainer::new(container.as_str()).ok()?,
+            cidr: cidr(addr, prefix),
+        })
+    });
+    let conflicts = status.conflicts.iter().filter_map(|conflict| {
+        Some(out::Conflict {
+            container: ApiContainer::new(conflict.container.as_str()).ok()?,
+            cidr: cidr(conflict.addr, conflict.prefix),
+            holder: conflict.holder,
+            nickname: nick(conflict.holder),
+        })
+    });
+    out::Ipam {
+        electors: electors.collect(),
+        fenced: !status.leased,
+        reclaims: reclaims.collect(),
+        status: status.state.to_string(),
+        range: api_cidr(&status.pool),
+        default_subnet: api_cidr(&status.default_subnet),
+        owners: owners.collect(),
+        active: status.active as u64,
+        holders: holders.collect(),
+        pending: status.pending.iter().filter_map(pending).collect(),
+        conflicts: conflicts.collect(),
     }
 }
 

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_ipam::Allocator;
-use weft_router::ConnId;
 use weft_router::macs::bindings::BindingView;
 use weft_wire::PeerName;
 
@@ -18,32 +17,22 @@ impl Node {
     pub(super) fn replace_forwarding(&mut self) {
         self.watch_demand();
         let links = self.peer.router.own_links();
-        let sessions: HashMap<ConnId, Arc<Egress>> = self
-            .mesh
-            .sessions
-            .iter()
-            .map(|(conn, session)| {
-                let egress = Egress {
-                    conn: *conn,
-                    peer: session.peer,
-                    session: session.send.clone(),
-                    remote: session.remote,
-                    limit: session.limit.into(),
-                    joins: session.joins,
-                    activity: session.activity.clone(),
-                };
-                (*conn, Arc::new(egress))
-            })
-            .collect();
-        let established = |egress: &&Arc<Egress>| {
-            let link = links.get(&egress.peer);
-            link.is_some_and(|link| link.established)
-        };
-        let neighbours: ByPeer<Arc<Egress>> = sessions
-            .values()
-            .filter(established)
-            .map(|egress| (egress.peer, egress.clone()))
-            .collect();
+        let (mut sessions, mut neighbours) = (HashMap::new(), ByPeer::default());
+        for (&conn, session) in &self.mesh.sessions {
+            let egress = Arc::new(Egress {
+                conn,
+                peer: session.peer,
+                session: session.send.clone(),
+                remote: session.remote,
+                limit: session.limit.into(),
+                joins: session.joins,
+                activity: session.activity.clone(),
+            });
+            if links.get(&egress.peer).is_some_and(|link| link.established) {
+                neighbours.insert(egress.peer, egress.clone());
+            }
+            sessions.insert(conn, egress);
+        }
         let routes = self.peer.router.routes();
         let way = |(peer, via): (&PeerName, &PeerName)| {
             let way = PeerRoute {
@@ -53,18 +42,11 @@ impl Node {
             Some((*peer, way))
         };
         let peer_routes = routes.unicast.iter().filter_map(way).collect();
-        let flood = routes
-            .flood()
-            .iter()
-            .map(|(origin, via)| {
-                (
-                    *origin,
-                    via.iter()
-                        .filter_map(|peer| neighbours.get(peer).cloned())
-                        .collect(),
-                )
-            })
-            .collect();
+        let flood = routes.flood().iter().map(|(origin, via)| {
+            let via = via.iter().filter_map(|peer| neighbours.get(peer).cloned());
+            (*origin, via.collect())
+        });
+        let flood = flood.collect();
         if let Some(resolver) = &self.names.resolver {
             let bindings = self.peer.macs().bindings().view();
             resolver.set_address_networks(AddressNetworks::new(bindings, &self.networks));

@@ -58,8 +58,7 @@ impl Node {
         let us = self.config.name;
         let gone = hosts.iter().map(|host| self.peer_called(host));
         let gone = gone.collect::<Result<BTreeSet<_>, _>>()?;
-        let owners = self.peer.ipam.iter().flat_map(|pool| pool.status().owners);
-        let mut known: BTreeSet<PeerName> = owners.map(|owner| owner.peer).collect();
+        let mut known = self.address_owners();
         known.extend(self.nicknames().into_keys());
         // A name that is mistyped would leave the host that was meant among those that get the new password.
         if let Some(stranger) = gone.iter().find(|peer| !known.contains(peer)) {

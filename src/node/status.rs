@@ -19,6 +19,7 @@ use weft_wire::{NetworkKey, PeerName};
 use super::{Node, default_ranges};
 use crate::convert::{self, Reasons};
 use crate::metrics::{self, Counts};
+use crate::resolver::Resolver;
 
 pub(super) const ALONE: &str =
     "no peer is connected: containers of this host reach only each other";
@@ -27,27 +28,24 @@ const MAX_LOST: usize = 8;
 
 impl Node {
     pub(super) fn report(&self) -> Report {
+        let default = self.peer.ipam.default_allocator();
+        let is_further = |a: &&Allocator| Some(a.pool()) != default.map(Allocator::pool);
+        let further = self.peer.ipam.iter().filter(is_further);
+        let set_aside = self.persisted.set_aside.as_ref();
         Report {
             version: self.config.version.to_owned(),
             router: self.router_report(),
-            ipam: self
-                .peer
-                .ipam
-                .default_allocator()
-                .map(|a| self.ipam_report(a)),
-            pools: self.further_pools(),
+            ipam: default.map(|a| self.ipam_report(a)),
+            pools: further.map(|a| self.ipam_report(a)).collect(),
             dns: self.dns_report(),
             network: self.network(),
-            copied_state: self
-                .persisted
-                .set_aside
-                .as_ref()
-                .map(|p| p.display().to_string()),
+            copied_state: set_aside.map(|path| path.display().to_string()),
             networks: self.network_report(),
             policies: self.policies.all().count(),
             unlabelled: self.unlabelled(),
             kubernetes: self.cluster.report(),
-            warnings: self.warnings(),
+            // Missing connections come first.
+            warnings: [self.lost(), self.own_warnings()].concat(),
         }
     }
 
@@ -158,49 +156,35 @@ impl Node {
     }
 
     fn peers(&self) -> Vec<out::Peer> {
-        let topology = self.peer.router.topology();
-        let known: BTreeSet<PeerName> = topology
-            .peers()
-            .into_iter()
-            .chain(self.peer.links().info().keys().copied())
-            .chain([self.config.name])
-            .collect();
+        let (links, own) = (self.peer.links(), self.config.name);
+        let mut known = BTreeSet::from([own]);
+        known.extend(self.peer.router.topology().peers());
+        known.extend(links.info().keys());
+        let own_info = self.config.peer_info();
         let nicknames = self.nicknames();
-        let nick = |name: &PeerName| nicknames.get(name).cloned().unwrap_or_default();
-        known
-            .iter()
-            .map(|name| {
-                let info = self.peer.links().info().get(name);
-                let us = *name == self.config.name;
-                let links: Vec<_> = match us {
-                    true => self.peer.links().published().collect(),
-                    false => self.peer.links().of(*name).collect(),
-                };
-                let links = links.into_iter().map(|(to, link)| out::Link {
-                    peer: to,
-                    nickname: nick(&to),
-                    address: link.address.to_string(),
-                    outbound: link.outbound,
-                    established: link.established,
-                });
-                out::Peer {
-                    name: *name,
-                    nickname: nick(name),
-                    uid: if us {
-                        self.config.uid.to_string()
-                    } else {
-                        info.map(|i| i.uid.to_string()).unwrap_or_default()
-                    },
-                    version: if us {
-                        Some(self.config.version.to_owned())
-                    } else {
-                        info.map(|i| i.version.clone())
-                    },
-                    links: links.collect(),
-                    reachable: self.reach(*name),
-                }
-            })
-            .collect()
+        let nick = |name: PeerName| nicknames.get(&name).cloned().unwrap_or_default();
+        let peer = |name: PeerName| {
+            let (info, links): (_, Vec<_>) = match name == own {
+                true => (Some(&own_info), links.published().collect()),
+                false => (links.info().get(&name), links.of(name).collect()),
+            };
+            let links = links.into_iter().map(|(to, link)| out::Link {
+                peer: to,
+                nickname: nick(to),
+                address: link.address.to_string(),
+                outbound: link.outbound,
+                established: link.established,
+            });
+            out::Peer {
+                name,
+                nickname: nick(name),
+                uid: info.map(|info| info.uid.to_string()).unwrap_or_default(),
+                version: info.map(|info| info.version.clone()),
+                links: links.collect(),
+                reachable: self.reach(name),
+            }
+        };
+        known.into_iter().map(peer).collect()
     }
 
     pub(super) fn reach(&self, peer: PeerName) -> out::Reach {
@@ -214,6 +198,12 @@ impl Node {
         }
     }
 
+    /// The peers that own addresses, whether they are still known otherwise or not.
+    pub(super) fn address_owners(&self) -> BTreeSet<PeerName> {
+        let owners = self.peer.ipam.iter().flat_map(|pool| pool.status().owners);
+        owners.map(|owner| owner.peer).collect()
+    }
+
     /// What people call these peers.
     pub(super) fn called(&self, peers: impl Iterator<Item = PeerName>) -> Vec<String> {
         let nicknames = self.nicknames();
@@ -223,21 +213,15 @@ impl Node {
 
     /// What people call the peers we know and have known, ourselves among them.
     pub(super) fn nicknames(&self) -> BTreeMap<PeerName, String> {
-        let others = self
-            .peer
-            .links()
-            .info()
-            .iter()
-            .map(|(name, info)| (*name, info.nickname.to_string()));
-        let neighbours = self
-            .peer
-            .router
-            .connections()
-            .into_iter()
-            .filter_map(|c| c.peer)
-            .map(|(name, nick)| (name, nick.to_string()));
-        let us = (self.config.name, self.config.nickname.to_string());
-        let mut all: BTreeMap<_, _> = neighbours.chain(others).chain([us]).collect();
+        let mut all = BTreeMap::new();
+        let connections = self.peer.router.connections().into_iter();
+        for (name, nickname) in connections.filter_map(|c| c.peer) {
+            all.insert(name, nickname.to_string());
+        }
+        for (name, info) in self.peer.links().info() {
+            all.insert(*name, info.nickname.to_string());
+        }
+        all.insert(self.config.name, self.config.nickname.to_string());
         let taken: BTreeSet<String> = all.values().cloned().collect();
         for (name, nickname) in self.peer.links().former() {
             // One that came back as a new peer is meant by its name from then on.
@@ -252,30 +236,23 @@ impl Node {
         let now = Instant::now();
         let nicknames = self.nicknames();
         let macs = self.peer.macs();
-        macs.table()
-            .iter()
-            .map(|entry| {
-                let MacEntry {
-                    network,
-                    mac,
-                    location,
-                    ..
-                } = entry;
-                let peer = entry.location.peer().unwrap_or(self.config.name);
-                out::Mac {
-                    mac,
-                    peer,
-                    nickname: nicknames.get(&peer).cloned().unwrap_or_default(),
-                    known: match entry.claim {
-                        Some(Kind::Registered) => out::Known::Registered,
-                        Some(Kind::Learned) => out::Known::Told,
-                        None => out::Known::Seen,
-                    },
-                    addresses: macs.bindings().addresses(network, mac, location).collect(),
-                    age_s: now.saturating_duration_since(entry.last_seen).as_secs(),
-                }
-            })
-            .collect()
+        let report = |entry: MacEntry| {
+            let (mac, at) = (entry.mac, entry.location);
+            let peer = at.peer().unwrap_or(self.config.name);
+            out::Mac {
+                mac,
+                peer,
+                nickname: nicknames.get(&peer).cloned().unwrap_or_default(),
+                known: match entry.claim {
+                    Some(Kind::Registered) => out::Known::Registered,
+                    Some(Kind::Learned) => out::Known::Told,
+                    None => out::Known::Seen,
+                },
+                addresses: macs.bindings().addresses(entry.network, mac, at).collect(),
+                age_s: now.saturating_duration_since(entry.last_seen).as_secs(),
+            }
+        };
+        macs.table().iter().map(report).collect()
     }
 
     fn drops(&self) -> BTreeMap<String, u64> {
@@ -286,13 +263,7 @@ impl Node {
     }
 
     pub(super) fn ipam_report(&self, allocator: &Allocator) -> out::Ipam {
-        convert::ipam(allocator, &allocator.status(), &self.nicknames())
-    }
-
-    fn further_pools(&self) -> Vec<out::Ipam> {
-        let default = self.peer.ipam.default_allocator().map(Allocator::pool);
-        let pools = self.peer.ipam.iter().filter(|a| Some(a.pool()) != default);
-        pools.map(|a| self.ipam_report(a)).collect()
+        convert::ipam(allocator, &self.nicknames())
     }
 
     fn dns_report(&self) -> Option<out::Dns> {
@@ -305,15 +276,11 @@ impl Node {
                 address: record.addr,
             })
         });
+        let resolver = self.names.resolver.as_ref();
         Some(out::Dns {
             domain: dns.domain.to_string(),
             addresses: dns.listen.clone(),
-            upstream: self
-                .names
-                .resolver
-                .as_ref()
-                .map(|r| r.upstream())
-                .unwrap_or_default(),
+            upstream: resolver.map(Resolver::upstream).unwrap_or_default(),
             ttl: dns.ttl,
             entries: entries.collect(),
         })
@@ -342,13 +309,6 @@ impl Node {
         let lost = lost.into_iter().take(MAX_LOST);
         let lost = lost.map(|(who, why)| format!("{who} is not connected: {why}"));
         alone.map(str::to_owned).into_iter().chain(lost).collect()
-    }
-
-    /// What somebody should look at, missing connections first.
-    fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.lost();
-        warnings.extend(self.own_warnings());
-        warnings
     }
 
     /// What somebody should look at on this host, apart from missing connections.
@@ -380,20 +340,15 @@ impl Node {
                 self.config.mesh.port
             ));
         }
-        for (peer, info) in self
-            .peer
-            .links()
-            .info()
-            .iter()
-            .filter(|(_, info)| info.mtu != self.config.mesh.mtu)
-        {
+        let peers = self.peer.links().info();
+        for (peer, info) in peers.iter().filter(|(_, i)| i.mtu != self.config.mesh.mtu) {
             warnings.push(format!(
                 "{peer} ({}) has MTU {} and we have {}: large frames between us are lost; give all peers the same --mtu",
                 info.nickname, info.mtu, self.config.mesh.mtu
             ));
         }
-        let peers = self.peer.links().info().values();
-        warnings.extend(default_ranges::warnings(&self.config.ipam.pools, peers));
+        let ours = &self.config.ipam.pools;
+        warnings.extend(default_ranges::warnings(ours, peers.values()));
         for conflict in self.peer.ipam.iter().flat_map(Allocator::conflicts) {
             warnings.push(format!(
                 "{} is cut off: {} belongs to a container of {}; `weft status ipam` has the command that gives it a new address",

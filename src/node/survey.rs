@@ -11,7 +11,7 @@
 //! Invariant: questions cost the peer asked at most one look at itself a second, and each asker gets [`MAX_OPEN`] answers in
 //! that time, however many there are.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -20,7 +20,6 @@ use tracing::debug;
 use weft_api::survey::{Host, Located, Place, Silence, Silent};
 use weft_peer::HOST_MESSAGE;
 use weft_router::SendError;
-use weft_router::macs::table::Location;
 use weft_wire::{NetworkKey, PeerName};
 
 use super::Node;
@@ -77,31 +76,17 @@ impl Node {
         let nicknames = self.nicknames();
         let nickname = |peer: &PeerName| nicknames.get(peer).cloned().unwrap_or_default();
         let reachable = self.peer.reachable();
-        let owners = self.peer.ipam.iter().flat_map(|a| a.status().owners);
-        let owners = owners.map(|owner| owner.peer);
-        let known: BTreeSet<PeerName> = self
-            .peer
-            .links()
-            .info()
-            .keys()
-            .copied()
-            .chain(owners)
-            .collect();
+        let mut known = self.address_owners();
+        known.extend(self.peer.links().info().keys());
 
         let number = self.surveys.last.wrapping_add(1);
         self.surveys.last = number;
         let mut asked = BTreeMap::from([(us, nickname(&us))]);
         let mut silent = Vec::new();
         for peer in known.into_iter().filter(|peer| *peer != us) {
-            let version = self
-                .peer
-                .links()
-                .info()
-                .get(&peer)
-                .map(|info| info.version.as_str());
-            let why = match version {
+            let why = match self.peer.links().info().get(&peer) {
                 _ if !reachable.contains(&peer) => Silence::Unreachable,
-                Some(version) if !answers(version) => Silence::TooOld,
+                Some(info) if !answers(&info.version) => Silence::TooOld,
                 _ => match self.peer.router.send(peer, header(QUESTION, number), now) {
                     Ok(()) => {
                         asked.insert(peer, nickname(&peer));
@@ -220,33 +205,24 @@ impl Node {
     /// Where containers with this address are, in whatever network.
     pub(super) fn locate(&self, address: IpAddr) -> Located {
         let nicknames = self.nicknames();
-        let keys = [NetworkKey::Default].into_iter();
-        let keys = keys.chain(self.networks.keys().cloned());
-        let places = keys.flat_map(|key| {
-            let number = self.networks.number(&key).unwrap_or_default();
-            let links = self.host.network(&key);
-            let bridge = links.map(|(_, links)| links.bridge.clone());
-            let holders = self.peer.macs().bindings().holders(number, address);
-            let places = holders.map(|(location, mac)| {
-                let peer = match location {
-                    Location::Local => self.config.name,
-                    Location::Peer(peer) => peer,
-                };
-                Place {
+        let mut places = Vec::new();
+        for key in std::iter::once(&NetworkKey::Default).chain(self.networks.keys()) {
+            let number = self.networks.number(key).unwrap_or_default();
+            let links = self.host.network(key);
+            for (location, mac) in self.peer.macs().bindings().holders(number, address) {
+                let peer = location.peer().unwrap_or(self.config.name);
+                places.push(Place {
                     network: key.clone(),
-                    bridge: bridge.clone(),
+                    bridge: links.map(|(_, links)| links.bridge.clone()),
                     mac,
                     peer,
                     nickname: nicknames.get(&peer).cloned().unwrap_or_default(),
                     reachable: self.reach(peer),
                     address,
-                }
-            });
-            places.collect::<Vec<_>>()
-        });
-        Located {
-            places: places.collect(),
+                });
+            }
         }
+        Located { places }
     }
 
     /// Why containers of this host may be without the network, if they may be.
