@@ -127,6 +127,8 @@ pub(crate) struct Node {
     streams: Streams,
     data: DataPlane,
     waiting: BTreeMap<RequestId, Waiting>,
+    /// How many requests the node itself has made of the allocator.
+    own_requests: u64,
     inputs: mpsc::Receiver<Input>,
     reports: mpsc::Receiver<Report>,
     turns: Turns,
@@ -222,6 +224,7 @@ impl Node {
             streams: parts.streams,
             data: parts.data,
             waiting: BTreeMap::new(),
+            own_requests: 0,
             inputs: parts.inputs,
             reports: parts.reports,
             config: parts.config,

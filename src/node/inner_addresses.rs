@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use tracing::debug;
 use weft_api::{Cidr, ContainerId, ContainerIdError};
-use weft_ipam::{Addr, RequestId};
+use weft_ipam::Addr;
 
 use super::Node;
 
@@ -31,15 +31,15 @@ impl Node {
     pub(super) fn hold_inner_addresses(&mut self, now: Instant) {
         let wanted = self.inner_addresses();
         self.give_orphans_back(&wanted, now);
-        for (number, ((id, addr), prefix)) in wanted.into_iter().enumerate() {
+        for ((id, addr), prefix) in wanted {
             let holder = weft_ipam::ContainerId::new(&id);
             let held = self.peer.ipam.lookup(&holder);
             let ranges = || self.peer.ipam.iter().flat_map(|a| a.usable_ranges(now));
             let is_ours = ranges().any(|(first, last)| (first..=last).contains(&addr));
             if is_ours && !held.iter().any(|(has, _)| *has == addr) {
                 debug!(id, %addr, "holding its address");
-                // Nobody waits for the answer, and requests of the API are numbered from the other end.
-                let request = RequestId(u64::MAX - number as u64);
+                // Nobody waits for the answer.
+                let request = self.own_request();
                 self.peer.ipam.claim(request, holder, addr, prefix, now);
             }
         }

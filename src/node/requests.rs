@@ -345,6 +345,12 @@ impl Node {
         self.peer.ipam.allocate(id, holder, subnet, Instant::now());
     }
 
+    /// A new id for a request of the node's own. These count down, and those of the API up.
+    pub(super) fn own_request(&mut self) -> RequestId {
+        self.own_requests += 1;
+        RequestId(u64::MAX - self.own_requests)
+    }
+
     pub(super) fn claim(
         &mut self,
         id: RequestId,

@@ -7,7 +7,6 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 use weft_api::Cidr;
 use weft_api::types::{self as api, ContainerId};
-use weft_ipam::RequestId;
 use weft_net::Netlink;
 use weft_net::attach::{InterfaceView, inspect};
 use weft_plugin::attach::{HOST_PREFIX, IFNAME};
@@ -94,8 +93,7 @@ impl Node {
 
     fn claim_again(&mut self, container: ContainerId, cidr: Cidr) {
         let (reply, answer) = oneshot::channel();
-        // Those of the API are counted from 0 on.
-        let id = RequestId(u64::MAX - self.waiting.len() as u64);
+        let id = self.own_request();
         self.claim(id, container.clone(), cidr, reply);
         tokio::spawn(tell_refusal(container, cidr, answer));
     }
