@@ -1,6 +1,5 @@
 //! Settings that change while the router runs.
 
-use std::collections::BTreeSet;
 use std::time::Instant;
 
 use tracing::{info, warn};
@@ -86,7 +85,7 @@ impl Node {
                 self.peer.router.set_conn_limit(args.mesh.conn_limit, now);
             }
             "log-level" => log::set_level(args.log_level.into())?,
-            "peers" => self.change_targets(&args.peers)?,
+            "peers" => self.change_targets(fresh?.targets, now),
             "trusted-subnets" => self.change_trusted(fresh?, now),
             _ => return Err("it needs a restart".to_owned()),
         }
@@ -103,26 +102,17 @@ impl Node {
         self.peer.router.set_trusted(fresh.trusted_subnets, now);
     }
 
-    /// Connects to those that are new among the peers given, and to those that are gone from them no more.
-    fn change_targets(&mut self, given: &[String]) -> Result<(), String> {
-        let peers = self
-            .config
-            .settings
-            .iter()
-            .find(|setting| setting.name == "peers");
-        let before = peers.iter().flat_map(|peers| peers.value.split(','));
-        let before: BTreeSet<&str> = before.filter(|peer| !peer.is_empty()).collect();
-        let now: BTreeSet<&str> = given.iter().map(String::as_str).collect();
-        let parsed = |of: &BTreeSet<&str>, than: &BTreeSet<&str>| {
-            let targets = of.difference(than).map(|peer| peer.parse());
-            let targets: Result<Vec<Target>, _> = targets.collect();
-            targets.map_err(|error| error.to_string())
+    /// Dials the peers that are new in the list, and stops dialling those that are gone from it.
+    fn change_targets(&mut self, given: Vec<Target>, now: Instant) {
+        let before = std::mem::replace(&mut self.config.mesh.targets, given.clone());
+        let only_in = |these: &[Target], others: &[Target]| -> Vec<Target> {
+            let only = these.iter().filter(|target| !others.contains(target));
+            only.cloned().collect()
         };
-        let (new, gone) = (parsed(&now, &before)?, parsed(&before, &now)?);
-        let now = Instant::now();
-        self.peer.router.connect(&new, false, now);
-        self.peer.router.forget(&gone, now);
-        Ok(())
+        self.peer
+            .router
+            .connect(&only_in(&given, &before), false, now);
+        self.peer.router.forget(&only_in(&before, &given), now);
     }
 }
 
