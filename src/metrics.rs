@@ -15,7 +15,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
 use weft_api::Report;
-use weft_api::report::{ConnectionState, Known, Overlay, Reach};
+use weft_api::report::{ConnectionState, Known, Overlay, Owner, Reach};
 
 use crate::resolver::Outcome;
 use weft_dataplane::Counters;
@@ -295,7 +295,7 @@ fn ipam(page: &mut Page, report: &Report) {
     page.gauge(
         "ipam_unreachable_addresses",
         "Addresses owned by peers that cannot be reached",
-        gone.iter().map(|owner| owner.addresses).sum::<u64>(),
+        addresses(gone.iter().copied()),
     );
     let gone: BTreeSet<_> = gone.iter().map(|owner| owner.peer).collect();
     page.gauge(
@@ -378,6 +378,11 @@ impl Page {
     }
 }
 
+/// What these peers own together. One peer's share of an IPv6 pool alone can fill 64 bits.
+fn addresses<'a>(owners: impl Iterator<Item = &'a Owner>) -> u128 {
+    owners.map(|owner| u128::from(owner.addresses)).sum()
+}
+
 fn number(value: impl TryInto<i64>) -> i64 {
     value.try_into().unwrap_or(i64::MAX)
 }
@@ -385,6 +390,18 @@ fn number(value: impl TryInto<i64>) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn shares_of_large_pools_add_up_without_overflow() {
+        let owner = Owner {
+            peer: weft_wire::PeerName::from_bytes([2; 6]),
+            nickname: String::new(),
+            addresses: u64::MAX,
+            permille: 500,
+            reachable: false,
+        };
+        assert_eq!(number(addresses([&owner, &owner].into_iter())), i64::MAX);
+    }
 
     #[test]
     fn memory_is_counted_without_knowing_the_size_of_a_page() {

@@ -7,7 +7,7 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use weft_api::Report;
 use weft_api::report::Overlay;
 
-use super::{Labels, Page, number, own_names};
+use super::{Labels, Page, addresses, number, own_names};
 
 /// All of them, on a page of their own: their names have another prefix.
 pub(super) fn page(report: &Report, terminations: u64) -> Page {
@@ -33,7 +33,7 @@ pub(super) fn page(report: &Report, terminations: u64) -> Page {
         ConstGauge::new(all),
     );
     let gone = ipam.owners.iter().filter(|owner| !owner.reachable);
-    let gone: u64 = gone.map(|owner| owner.addresses).sum();
+    let gone = addresses(gone);
     page.0.register(
         "ipam_unreachable_count",
         "Number of addresses owned by unreachable peers",
