@@ -192,7 +192,7 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     ] {
         if ruleset::print(look).await.is_some() {
             let removed = ruleset::remove(table).await;
-            removed.context("rules of policies are still there")?;
+            removed.with_context(|| format!("the nftables table {table} is still there"))?;
         }
     }
     Ok(stay)

@@ -190,11 +190,11 @@ impl LaunchFlags {
         let notes = [
             (
                 open.count() > 0 && !self.proxy_flags.tlsverify,
-                "whoever reaches the proxy's port has this host in his hands: --tlsverify, with --tlscacert, --tlscert and --tlskey, lets in only those who have a certificate",
+                "whoever reaches the proxy's port controls this host: --tlsverify, with --tlscacert, --tlscert and --tlskey, lets in only those who have a certificate",
             ),
             (
                 self.expect_npc,
-                "--expect-npc is not used: there is no part for Kubernetes",
+                "--expect-npc is not used: with --kubernetes the router itself enforces network policies",
             ),
             (
                 self.token.is_some() || self.peer_discovery_url.is_some(),

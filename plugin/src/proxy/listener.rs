@@ -1,6 +1,6 @@
 //! Further places where the proxy listens: TCP ports, with TLS or without, and unix sockets.
 //!
-//! Whoever reaches one has Docker, and so the host, in his hands; with `verify` only those get in who have a
+//! Whoever reaches one controls Docker, and so the host; with `verify` only those get in who have a
 //! certificate of the same authority, as with dockerd.
 
 use std::fmt::Display;
