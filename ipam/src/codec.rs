@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use weft_wire::codec::{Reader, Writer};
 use weft_wire::{Malformed, PeerName};
 
-use crate::addr::{Addr, Cidr, Family};
+use crate::addr::{Addr, Cidr};
 use crate::digest::Digest;
 
 /// A type that fields can have. What is written is read back as the same value.
@@ -175,7 +175,7 @@ impl Field for Addr {
     }
 
     fn read(input: &mut Input<'_>, what: &'static str) -> Result<Self, Malformed> {
-        read_addr(&mut input.bytes, input.pool.family(), what)
+        read_addr(&mut input.bytes, input.pool.is_ipv6(), what)
     }
 }
 
@@ -191,23 +191,20 @@ impl Field for Cidr {
     }
 }
 
-fn read_addr(r: &mut Reader<'_>, family: Family, what: &'static str) -> Result<Addr, Malformed> {
-    let addr = match family {
-        Family::V4 => Ipv4Addr::from_bits(r.u32(what)?).into(),
-        Family::V6 => Addr::from_bits(r.u128(what)?),
+fn read_addr(r: &mut Reader<'_>, is_ipv6: bool, what: &'static str) -> Result<Addr, Malformed> {
+    let addr = match is_ipv6 {
+        false => Ipv4Addr::from_bits(r.u32(what)?).into(),
+        true => Addr::from_bits(r.u128(what)?),
     };
     // An IPv4 address in the long form would be written in the short one.
-    (addr.family() == family)
+    (addr.is_ipv6() == is_ipv6)
         .then_some(addr)
         .ok_or_else(|| unexpected(what, addr))
 }
 
 /// Writes an address and the prefix length of its subnet, with the family in front.
 pub(crate) fn write_with_family(addr: Addr, prefix: u8, w: &mut Writer) {
-    w.u8(match addr.family() {
-        Family::V4 => 4,
-        Family::V6 => 6,
-    });
+    w.u8(if addr.is_ipv6() { 6 } else { 4 });
     addr.write(w);
     w.u8(prefix);
 }
@@ -216,12 +213,12 @@ pub(crate) fn read_with_family(
     r: &mut Reader<'_>,
     what: &'static str,
 ) -> Result<(Addr, u8), Malformed> {
-    let family = match r.u8("address family")? {
-        4 => Family::V4,
-        6 => Family::V6,
+    let is_ipv6 = match r.u8("address family")? {
+        4 => false,
+        6 => true,
         other => return Err(unknown("address family", other.into())),
     };
-    Ok((read_addr(r, family, what)?, r.u8(what)?))
+    Ok((read_addr(r, is_ipv6, what)?, r.u8(what)?))
 }
 
 /// Reads a pool, which has its family in front: that of all addresses behind it.

@@ -195,7 +195,7 @@ impl Space {
         subnet: Cidr,
         avoid: &BTreeSet<Addr>,
     ) -> Option<Addr> {
-        let hosts = subnet.hosts();
+        let hosts = Span::hosts(subnet);
         let from = self
             .cursor
             .filter(|at| (hosts.start..hosts.end).contains(at))
@@ -221,7 +221,7 @@ impl Space {
 
     /// Notes where the next search begins.
     pub(crate) fn set_cursor(&mut self, given: Addr) {
-        self.cursor = Some(given.position() + 1);
+        self.cursor = Some(given.to_bits() + 1);
     }
 
     /// How many addresses of a range of ours are free.
@@ -234,13 +234,13 @@ impl Space {
     /// What to grant to a peer that has no address left in a subnet: the largest free aligned part of `own` in
     /// it, or half of that part if it is more than half of all that is free there.
     pub(crate) fn spare(&self, own: &[Span], subnet: Cidr) -> Option<Span> {
-        let within = own.iter().map(|span| span.intersect(subnet.span()));
+        let within = own.iter().map(|span| span.intersect(Span::of(subnet)));
         let mut free = 0;
         let mut best: Option<Span> = None;
         for gap in within.flat_map(|span| self.gaps(span)) {
             free += gap.size();
             let part = gap.largest_aligned();
-            let of_use = part.filter(|part| !part.intersect(subnet.hosts()).is_empty());
+            let of_use = part.filter(|part| !part.intersect(Span::hosts(subnet)).is_empty());
             if of_use.map(Span::size) > best.map(Span::size) {
                 best = of_use;
             }
@@ -274,7 +274,7 @@ impl Space {
     }
 
     fn gaps(&self, span: Span) -> Vec<Span> {
-        let busy = self.busy_in(span).into_iter().map(Addr::position);
+        let busy = self.busy_in(span).into_iter().map(Addr::to_bits);
         let mut start = span.start;
         let mut gaps = Vec::new();
         for end in busy.chain([span.end]) {
@@ -301,7 +301,7 @@ impl Space {
 /// Where a peer starts its search. Each starts elsewhere, so that peers that allocated independently have
 /// rarely chosen the same addresses when they meet.
 fn starting_point(us: PeerName, subnet: Cidr) -> Position {
-    let hosts = subnet.hosts();
+    let hosts = Span::hosts(subnet);
     let hash = Fnv::new()
         .write(&us.to_bytes())
         .write_addr(subnet.first())
@@ -356,19 +356,19 @@ mod tests {
     #[test]
     fn all_hosts_are_given_once_and_nothing_else() {
         let mut space = space();
-        let own = [pool().span()];
+        let own = [Span::of(pool())];
         let mut given: Vec<_> = std::iter::from_fn(|| take(&mut space, &own)).collect();
         given.sort();
         // Neither the network address nor the broadcast address.
         assert_eq!(given, (1..15).map(addr).collect::<Vec<_>>());
-        assert_eq!(space.free_in(pool().span()), 2);
+        assert_eq!(space.free_in(Span::of(pool())), 2);
     }
 
     #[test]
     fn of_an_ipv6_subnet_all_but_the_first_are_given() {
         let pool: Cidr = "fd57:1::/124".parse().unwrap();
         let mut space = Space::new(pool);
-        let own = [pool.span()];
+        let own = [Span::of(pool)];
         let mut given = BTreeSet::new();
         while let Some(addr) = space.pick(us(), &own, pool, &BTreeSet::new()) {
             space.hold(&ContainerId::new(&addr.to_string()), addr, settled());
@@ -382,10 +382,10 @@ mod tests {
     fn a_large_space_is_found_and_halved_like_a_small_one() {
         let pool: Cidr = "fd00::/8".parse().unwrap();
         let mut space = Space::new(pool);
-        let own = [pool.span()];
+        let own = [Span::of(pool)];
         let first = space.pick(us(), &own, pool, &BTreeSet::new()).unwrap();
         space.hold(&ContainerId::new("a"), first, settled());
-        assert_eq!(space.free_in(pool.span()), (1 << 120) - 1);
+        assert_eq!(space.free_in(Span::of(pool)), (1 << 120) - 1);
         let half = space.spare(&own, pool).unwrap();
         assert_eq!(half.size(), 1 << 118);
     }
@@ -393,7 +393,7 @@ mod tests {
     #[test]
     fn the_address_freed_first_is_given_again_last_of_all_but_first_of_the_freed() {
         let mut space = space();
-        let own = [pool().span()];
+        let own = [Span::of(pool())];
         let first = take(&mut space, &own).unwrap();
         let second = take(&mut space, &own).unwrap();
         release(&mut space, second);
@@ -406,7 +406,7 @@ mod tests {
     #[test]
     fn the_search_goes_on_behind_the_address_given_last() {
         let mut space = space();
-        let all = [pool().span()];
+        let all = [Span::of(pool())];
         let begin = starting_point(us(), pool());
         assert!((2..10).contains(&(begin - all[0].start)), "no room to tell");
         let third = Span {
@@ -424,7 +424,7 @@ mod tests {
             .map(|n| starting_point(PeerName::from_bytes([2, 0, 0, 0, 0, n]), subnet))
             .collect();
         assert!(starts.len() > 95);
-        let hosts = subnet.hosts();
+        let hosts = Span::hosts(subnet);
         let upper = starts
             .iter()
             .filter(|s| **s > hosts.start + hosts.size() / 2);
@@ -434,8 +434,8 @@ mod tests {
     #[test]
     fn a_peer_gives_away_half_of_its_largest_part_until_one_is_left() {
         let mut space = space();
-        let base = pool().span().start;
-        let mut own = vec![pool().span()];
+        let base = Span::of(pool()).start;
+        let mut own = vec![Span::of(pool())];
         let mut sizes = Vec::new();
         while let Some(given) = space.spare(&own, pool()) {
             sizes.push(given.size());
@@ -474,7 +474,7 @@ mod tests {
             for host in &used {
                 space.hold(&ContainerId::new("c"), addr(*host), settled());
             }
-            let base = pool().span().start;
+            let base = Span::of(pool()).start;
             let own = [Span { start: base + start, end: base + (start + len).min(16) }];
             if let Some(spare) = space.spare(&own, pool()) {
                 prop_assert!(!spare.is_empty());

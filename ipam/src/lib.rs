@@ -74,7 +74,7 @@ pub use ring::{
 pub use rules::{Rule, Rules, Times};
 pub use state::{Allocation, LoadError, Saved, Votes};
 
-weft_wire::serde_as_text!(Addr, Cidr, ContainerId, Digest, RingId);
+weft_wire::serde_as_text!(ContainerId, Digest, RingId);
 
 #[cfg(test)]
 mod simulation;

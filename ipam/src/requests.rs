@@ -6,9 +6,9 @@
 use std::fmt;
 
 use thiserror::Error;
-use weft_wire::PeerName;
+use weft_wire::{PeerName, PrefixFault};
 
-use crate::addr::{Addr, Cidr, PrefixFault};
+use crate::addr::{Addr, Cidr};
 use crate::holdings::ContainerId;
 
 /// How many requests may wait at once.

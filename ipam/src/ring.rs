@@ -171,7 +171,7 @@ impl Ring {
     pub(crate) fn bootstrap(pool: Cidr, id: RingId, founders: &BTreeSet<PeerName>) -> Self {
         let founders: Vec<_> = founders.iter().copied().take(MAX_FOUNDERS).collect();
         let mut entries = BTreeMap::new();
-        divide(pool.span(), &founders, &mut entries);
+        divide(Span::of(pool), &founders, &mut entries);
         Self {
             pool,
             id,
@@ -306,10 +306,10 @@ impl Ring {
 
     /// All ranges in order.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = (Span, Entry)> {
-        let ends = self.entries.keys().skip(1).map(|token| token.position());
-        let ends = ends.chain([self.pool.span().end]);
+        let ends = self.entries.keys().skip(1).map(|token| token.to_bits());
+        let ends = ends.chain([Span::of(self.pool).end]);
         self.entries.iter().zip(ends).map(|((token, entry), end)| {
-            let start = token.position();
+            let start = token.to_bits();
             (Span { start, end }, *entry)
         })
     }
@@ -392,7 +392,7 @@ impl Ring {
         debug_assert_eq!(self.entries.keys().next(), Some(&self.pool.first()));
         debug_assert!(self.entries.keys().all(|t| self.pool.contains(*t)));
         debug_assert!(!self.founders.is_empty());
-        let void = |(t, e): (&Addr, &Entry)| e.decision < self.epochs.at(t.position());
+        let void = |(t, e): (&Addr, &Entry)| e.decision < self.epochs.at(t.to_bits());
         debug_assert!(!self.entries.iter().any(void));
     }
 
@@ -444,7 +444,7 @@ fn check_entries(
         {
             return Err(RingError::Order(*token));
         }
-        if entry.decision < epochs.at(token.position()) {
+        if entry.decision < epochs.at(token.to_bits()) {
             return Err(RingError::Void(*token));
         }
         entries.insert(*token, *entry);

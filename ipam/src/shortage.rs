@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rand_core::Rng;
 use weft_wire::PeerName;
 
-use crate::addr::{Addr, Cidr};
+use crate::addr::{Addr, Cidr, Span};
 use crate::ring::Ring;
 
 /// How often an unanswered request is repeated.
@@ -191,7 +191,7 @@ pub(crate) fn choose_donor(
 ) -> Option<PeerName> {
     let mut weights: BTreeMap<PeerName, u64> = BTreeMap::new();
     for (span, entry) in ring.ranges().filter(|(_, entry)| eligible(entry.owner)) {
-        let overlap = span.intersect(subnet.hosts());
+        let overlap = span.intersect(Span::hosts(subnet));
         if !overlap.is_empty() {
             let free = u64::try_from(overlap.size()).unwrap_or(u64::MAX);
             *weights.entry(entry.owner).or_default() += free.min(entry.free.into());

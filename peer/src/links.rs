@@ -11,8 +11,8 @@ use weft_gossip::{Entry, Link, PeerInfo, Topic};
 use weft_ipam::MAX_CONFLICTING;
 use weft_router::dialling::address_preference;
 use weft_router::routing::topology::{LinkState, MAX_PEERS};
-use weft_router::{MAX_DISCOVERED, OwnLink, Subnet};
-use weft_wire::{Nickname, PeerName};
+use weft_router::{MAX_DISCOVERED, OwnLink};
+use weft_wire::{Cidr, Nickname, PeerName};
 
 use crate::Peer;
 
@@ -32,7 +32,7 @@ pub struct Links {
     relinked: BTreeSet<PeerName>,
     readdressed: BTreeSet<PeerName>,
     /// The subnets this host is in.
-    subnets: Vec<Subnet>,
+    subnets: Vec<Cidr>,
     /// Bounds of which it was said that there is more than they allow.
     warned: BTreeSet<&'static str>,
 }
@@ -104,7 +104,7 @@ impl Links {
 
 impl Peer {
     /// Sets the subnets this host is in: peers there are dialled at these addresses first.
-    pub fn set_subnets(&mut self, subnets: Vec<Subnet>) {
+    pub fn set_subnets(&mut self, subnets: Vec<Cidr>) {
         self.links.subnets = subnets;
     }
 

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use weft_wire::control::{Hello, Suite};
-use weft_wire::{Nickname, PeerName, PeerUid};
+use weft_wire::{Cidr, Nickname, PeerName, PeerUid};
 
-use crate::{Identity, Psk, Subnet};
+use crate::{Identity, Psk};
 
 /// What a [`crate::Router`] is told once.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub struct Config {
     /// Whether peers heard of by gossip are connected to.
     pub discovery: bool,
     /// Underlay subnets where frames may go in clear.
-    pub trusted: Vec<Subnet>,
+    pub trusted: Vec<Cidr>,
     /// The ciphers that frames may be sealed with, the best first; see [`by_speed`](crate::session::by_speed).
     pub ciphers: Vec<Suite>,
 }
@@ -53,10 +53,15 @@ impl Config {
             started: self.started,
             port: self.port,
             aes: self.ciphers.contains(&Suite::Aes256Gcm),
-            trusts: self.trusted.iter().any(|subnet| subnet.contains(to)),
+            trusts: self.trusts(to),
             mtu: self.mtu,
             pools: self.pools.clone(),
             version: self.version.clone(),
         }
+    }
+
+    /// Whether an address is in one of the trusted subnets.
+    pub(crate) fn trusts(&self, ip: IpAddr) -> bool {
+        self.trusted.iter().any(|subnet| subnet.contains(ip.into()))
     }
 }

@@ -51,7 +51,6 @@ mod router;
 pub mod routing;
 pub mod session;
 mod status;
-mod subnet;
 
 pub use config::Config;
 pub use control::ConnId;
@@ -63,4 +62,4 @@ pub use fast_datapath::{Datapath, DatapathStatus};
 pub use identity::{Identity, PasswordId, Psk, PskError};
 pub use router::{PeerInfo, Router, SendError};
 pub use status::{ConnectionState, ConnectionStatus, OwnLink};
-pub use subnet::Subnet;
+pub use weft_wire::Cidr as Subnet;

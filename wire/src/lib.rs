@@ -12,6 +12,8 @@
 //! Start with [`packet`], then [`message`], then [`control`].
 #![forbid(unsafe_code)]
 
+mod addr;
+mod cidr;
 pub mod codec;
 pub mod control;
 mod error;
@@ -30,6 +32,8 @@ mod subnet;
 mod text;
 pub mod unicast_poll;
 
+pub use addr::Addr;
+pub use cidr::{Cidr, CidrError, PrefixFault, Unfit};
 pub use error::Malformed;
 pub use frame::{Frame, Network};
 pub use mac::{MacAddr, ParseMacError};

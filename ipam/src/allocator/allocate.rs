@@ -164,7 +164,7 @@ impl Allocator {
         let mut held = self.space.of(container);
         held.find(|(addr, holding)| {
             let lost = matches!(holding.hold, Hold::Conflict(_));
-            subnet.hosts().contains(*addr) && !lost
+            Span::hosts(subnet).contains(*addr) && !lost
         })
     }
 
@@ -209,6 +209,6 @@ fn claim_refusal(addr: Addr, prefix: u8) -> Option<RequestError> {
     let Some(subnet) = Cidr::containing(addr, prefix) else {
         return Some(RequestError::Prefix { addr, prefix });
     };
-    let is_host = subnet.hosts().contains(addr);
+    let is_host = Span::hosts(subnet).contains(addr);
     (!is_host).then_some(RequestError::NotAHost { addr, prefix })
 }

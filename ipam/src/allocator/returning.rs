@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::addr::{Addr, Cidr};
+use crate::addr::{Addr, Cidr, Span};
 use crate::allocator::Allocator;
 use crate::holdings::{ContainerId, Hold};
 
@@ -49,7 +49,7 @@ impl Returning {
     /// An address of a subnet that is not in `avoid`.
     pub(crate) fn pick(&self, subnet: Cidr, avoid: &BTreeSet<Addr>) -> Option<Addr> {
         let mut all = self.addrs.iter().copied();
-        all.find(|addr| subnet.hosts().contains(*addr) && !avoid.contains(addr))
+        all.find(|addr| Span::hosts(subnet).contains(*addr) && !avoid.contains(addr))
     }
 
     pub(crate) fn take(&mut self, addr: Addr) {

@@ -7,7 +7,7 @@ use std::fmt;
 
 use weft_wire::PeerName;
 
-use crate::addr::{Addr, Cidr};
+use crate::addr::{Addr, Cidr, Span};
 use crate::allocator::Allocator;
 use crate::event::Init;
 use crate::requests::AddressRequest;
@@ -164,7 +164,8 @@ impl Allocator {
             AddressRequest::Prime => false,
             AddressRequest::Allocate { subnet, .. } => {
                 let own = ring.owned_by(self.config.us);
-                own.iter().any(|s| !s.intersect(subnet.hosts()).is_empty())
+                own.iter()
+                    .any(|s| !s.intersect(Span::hosts(*subnet)).is_empty())
             }
             AddressRequest::Claim { addr, .. } => ring.owner_of(*addr) == Some(self.config.us),
         };
@@ -237,7 +238,7 @@ impl Allocator {
     fn waits_for_space(&self, ring: &Ring, subnet: Cidr, request: &SpaceRequest) -> WaitsFor {
         let overlaps = ring
             .ranges()
-            .filter(|(span, _)| !span.intersect(subnet.hosts()).is_empty());
+            .filter(|(span, _)| !span.intersect(Span::hosts(subnet)).is_empty());
         let owners: BTreeSet<_> = overlaps.map(|(_, entry)| entry.owner).collect();
         let others = owners.into_iter().filter(|peer| *peer != self.config.us);
         let (live, unreachable): (Vec<_>, Vec<_>) = others.partition(|peer| self.is_live(*peer));

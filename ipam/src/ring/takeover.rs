@@ -54,7 +54,7 @@ impl Ring {
             stamp: 0,
             free: 0,
         };
-        let spans = spans.iter().map(|span| span.intersect(self.pool.span()));
+        let spans = spans.iter().map(|span| span.intersect(Span::of(self.pool)));
         let spans: Vec<_> = spans.filter(|span| !span.is_empty()).collect();
         for span in &spans {
             self.split_at(span.end);
@@ -88,7 +88,7 @@ impl Ring {
     pub(super) fn drop_void(&mut self) {
         let epochs = &self.epochs;
         self.entries
-            .retain(|token, entry| entry.decision >= epochs.at(token.position()));
+            .retain(|token, entry| entry.decision >= epochs.at(token.to_bits()));
     }
 
     /// The digest of what a peer owns and of the electors: an elector that renews the peer's lease must agree

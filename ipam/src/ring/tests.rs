@@ -17,7 +17,7 @@ fn addr(host: u128) -> Addr {
 }
 
 fn span(start: u128, end: u128) -> Span {
-    let base = pool().span().start;
+    let base = Span::of(pool()).start;
     Span {
         start: base + start,
         end: base + end,
@@ -221,7 +221,10 @@ fn a_takeover_wins_over_what_the_dead_peer_wrote_last() {
         taken.take_over(peer(1), peer(3), Takeover::Stranger),
         pool().size()
     );
-    assert_eq!(merged(&unseen, &taken).owned_by(peer(3)), [pool().span()]);
+    assert_eq!(
+        merged(&unseen, &taken).owned_by(peer(3)),
+        [Span::of(pool())]
+    );
 }
 
 #[test]
@@ -316,7 +319,10 @@ fn what_a_dead_peer_granted_unseen_does_not_come_back_after_it_was_taken_over() 
     let mut taken = standalone();
     let electors = BTreeSet::from([peer(3)]);
     taken.enact(1, &electors, &[span(0, 64)], peer(3), true);
-    assert_eq!(merged(&unseen, &taken).owned_by(peer(3)), [pool().span()]);
+    assert_eq!(
+        merged(&unseen, &taken).owned_by(peer(3)),
+        [Span::of(pool())]
+    );
     assert_eq!(merged(&taken, &unseen), merged(&unseen, &taken));
     // The new owner grants part of it, and that stays.
     taken.grant(span(16, 24), peer(3), peer(4)).unwrap();

@@ -6,18 +6,18 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::Subnet;
+use weft_wire::Cidr;
 
 /// A peer's addresses in the order to try them, without duplicates. `ours` are the subnets of this host.
 pub fn in_order(
     advertised: &[SocketAddr],
     seen: impl IntoIterator<Item = SocketAddr>,
-    ours: &[Subnet],
+    ours: &[Cidr],
 ) -> Vec<SocketAddr> {
     let rank = |address: &SocketAddr| {
         let ip = address.ip().to_canonical();
-        let is_near = ours.iter().any(|subnet| subnet.contains(ip));
-        let is_foreign = !ours.is_empty() && !ours.iter().any(|s| s.is_ipv4() == ip.is_ipv4());
+        let is_near = ours.iter().any(|subnet| subnet.contains(ip.into()));
+        let is_foreign = !ours.is_empty() && !ours.iter().any(|s| s.is_ipv6() == ip.is_ipv6());
         let is_advertised = advertised.contains(address);
         (!is_near, is_foreign, !is_advertised, *address)
     };
@@ -28,8 +28,8 @@ pub fn in_order(
 }
 
 /// The subnet of one of this host's addresses; `None` for loopback addresses.
-pub fn subnet_of(ip: IpAddr, prefix: u8) -> Option<Subnet> {
-    let subnet = Subnet::around(ip, prefix)?;
+pub fn subnet_of(ip: IpAddr, prefix: u8) -> Option<Cidr> {
+    let subnet = Cidr::around(ip, prefix)?;
     (!ip.is_loopback()).then_some(subnet)
 }
 
@@ -79,7 +79,7 @@ mod tests {
         assert_eq!(subnet_of("10.0.0.1".parse().unwrap(), 33), None);
     }
 
-    fn subnet(ip: &str, prefix: u8) -> Subnet {
+    fn subnet(ip: &str, prefix: u8) -> Cidr {
         subnet_of(ip.parse().unwrap(), prefix).unwrap()
     }
 

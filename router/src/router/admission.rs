@@ -10,9 +10,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use weft_wire::control::{Hello, Refusal, RefusalReason, Suite};
-use weft_wire::{PeerName, PeerUid};
+use weft_wire::{Cidr, PeerName, PeerUid};
 
-use crate::Subnet;
 use crate::control::Side;
 use crate::keys::Keys;
 use crate::neighbours::link::{Link, Origin, Stage, Up};
@@ -245,16 +244,12 @@ impl Router {
 
     /// Pools of both must be the same or apart; what only one has, the other joins.
     fn check_pools(&self, hello: &Hello) -> Result<(), Refusal> {
-        let duplicate_identity = |ours: &str, theirs: &str| {
-            let both = Subnet::parse(ours).zip(Subnet::parse(theirs));
+        let clash = |ours: &str, theirs: &str| {
+            let both = ours.parse::<Cidr>().ok().zip(theirs.parse().ok());
             ours != theirs && both.is_some_and(|(ours, theirs)| ours.overlaps(theirs))
         };
         for ours in &self.config.pools {
-            if let Some(theirs) = hello
-                .pools
-                .iter()
-                .find(|theirs| duplicate_identity(ours, theirs))
-            {
+            if let Some(theirs) = hello.pools.iter().find(|theirs| clash(ours, theirs)) {
                 let text = format!(
                     "{ours} here, {theirs} at the other end; both need the same --ipalloc-range"
                 );

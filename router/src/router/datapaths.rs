@@ -3,12 +3,12 @@
 
 use std::time::Instant;
 
-use weft_wire::PeerName;
 use weft_wire::control::Control;
 use weft_wire::fast_datapath::{FastDatapathMessage, VxlanProbe};
+use weft_wire::{Cidr, PeerName};
 
 use crate::fast_datapath::{Conditions, DatapathStatus, Effect, FastDatapath};
-use crate::{ConnId, Event, FastDatapathEvent, Subnet};
+use crate::{ConnId, Event, FastDatapathEvent};
 
 use super::Router;
 use super::ending::End;
@@ -28,11 +28,11 @@ impl Router {
 
     /// Frames may go in clear over these subnets from here on. A connection says at its start whether its end trusts the
     /// network between them, so one for which that has changed is made anew.
-    pub fn set_trusted(&mut self, trusted: Vec<Subnet>, now: Instant) {
+    pub fn set_trusted(&mut self, trusted: Vec<Cidr>, now: Instant) {
         let before = std::mem::replace(&mut self.config.trusted, trusted);
-        let is_in = |subnets: &[Subnet], ip| subnets.iter().any(|subnet| subnet.contains(ip));
+        let is_in = |subnets: &[Cidr], ip| subnets.iter().any(|subnet| subnet.contains(ip));
         let links = self.conns.links.iter().filter(|(_, link)| {
-            let ip = link.remote.ip().to_canonical();
+            let ip = link.remote.ip().into();
             link.up().is_some() && is_in(&before, ip) != is_in(&self.config.trusted, ip)
         });
         for conn in links.map(|(conn, _)| *conn).collect::<Vec<_>>() {
@@ -74,11 +74,10 @@ impl Router {
             return;
         };
         let remote = up.liveness.remote().ip().to_canonical();
-        let mut trusted = self.config.trusted.iter();
         let conditions = Conditions {
             conn,
             addr: up.liveness.rtt().map(|_| remote),
-            we_trust: trusted.any(|subnet| subnet.contains(remote)),
+            we_trust: self.config.trusts(remote),
             they_trust: hello.trusts,
             our_mtu: self.config.mtu,
             their_mtu: hello.mtu,

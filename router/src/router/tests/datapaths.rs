@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 
 use super::net::{Net, config};
-use crate::{Config, Datapath, DatapathStatus, Event, FastDatapathEvent, Subnet};
+use crate::{Config, Datapath, DatapathStatus, Event, FastDatapathEvent};
 
 fn trusting(n: u8) -> Config {
     Config {
-        trusted: vec![Subnet::parse("10.0.0.0/24").unwrap()],
+        trusted: vec!["10.0.0.0/24".parse().unwrap()],
         ..config(n)
     }
 }

@@ -1,0 +1,405 @@
+//! A subnet: an address pool, a part of one, or a range of underlay addresses.
+//!
+//! Invariants: the host bits of a [`Cidr`] are zero, and it contains addresses of one family only. The very last
+//! IPv6 address (a multicast one) has no successor, so it is in no subnet.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::Range;
+use std::str::FromStr;
+
+use thiserror::Error;
+
+use crate::{Addr, masked};
+
+/// A pool or subnet: a first address and how many of its bits are fixed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Cidr {
+    first: Addr,
+    /// Up to 32 for IPv4, up to 128 for IPv6.
+    prefix: u8,
+}
+
+/// Why a text or numbers are not a subnet.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum CidrError {
+    /// Not of the form address, slash, number.
+    #[error("{text:?} is not a subnet, such as 10.32.0.0/12 or fd57:1::/64")]
+    NotCidr {
+        /// The text.
+        text: String,
+    },
+    /// A prefix length that is too long, or so short that both families would be in it.
+    #[error("invalid subnet - {}", PrefixFault { addr: *addr, prefix: *prefix })]
+    Prefix {
+        /// The address.
+        addr: Addr,
+        /// The prefix length.
+        prefix: u8,
+    },
+    /// Bits behind the prefix are set.
+    #[error("invalid subnet - bits after network prefix are not all zero: {addr}/{prefix}")]
+    HostBits {
+        /// The address.
+        addr: Addr,
+        /// The prefix length.
+        prefix: u8,
+    },
+}
+
+/// What is wrong with a prefix length that names no subnet.
+pub struct PrefixFault {
+    /// The address.
+    pub addr: Addr,
+    /// The prefix length.
+    pub prefix: u8,
+}
+
+impl fmt::Display for PrefixFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { addr, prefix } = self;
+        let longest = addr.width();
+        if *prefix > longest {
+            return write!(f, "prefix length {prefix} of {addr} is above {longest}");
+        }
+        write!(
+            f,
+            "{addr}/{prefix} would have all IPv4 addresses in it (::ffff:0:0/96)"
+        )
+    }
+}
+
+/// Why containers cannot have addresses of a range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum Unfit {
+    /// It has no room for two containers.
+    #[error("it has fewer than {} addresses", Cidr::MIN_SUBNET)]
+    TooSmall,
+    /// 0.0.0.0/8, 127.0.0.0/8 or 224.0.0.0/4.
+    #[error(
+        "addresses in 0.0.0.0/8, 127.0.0.0/8 and 224.0.0.0/4 are set aside for special uses (RFC 6890): take some of 10.0.0.0/8"
+    )]
+    Reserved,
+    /// An IPv6 range with too short a prefix.
+    #[error("an IPv6 range has a prefix of {} bits at least", Cidr::MIN_PREFIX)]
+    TooLarge,
+    /// ::/8.
+    #[error("addresses in ::/8 are set aside for special uses (RFC 4291): take one of fd00::/8")]
+    Special,
+    /// fe80::/10.
+    #[error("addresses in fe80::/10 are each link's own (RFC 4291): take one of fd00::/8")]
+    LinkLocal,
+    /// ff00::/8.
+    #[error("addresses in ff00::/8 are for multicast (RFC 4291): take one of fd00::/8")]
+    Multicast,
+}
+
+impl Cidr {
+    /// The smallest subnet to allocate from: two of its four addresses are for containers.
+    pub const MIN_SUBNET: u128 = 4;
+    /// The shortest prefix an IPv6 pool may have.
+    pub const MIN_PREFIX: u8 = 8;
+
+    /// A subnet from its first address and prefix length.
+    ///
+    /// # Errors
+    /// The prefix is not one of [`Self::containing`], or bits behind it are set.
+    pub fn new(first: Addr, prefix: u8) -> Result<Self, CidrError> {
+        let addr = first;
+        let subnet = Self::containing(addr, prefix).ok_or(CidrError::Prefix { addr, prefix })?;
+        if subnet.first == first {
+            Ok(subnet)
+        } else {
+            Err(CidrError::HostBits { addr, prefix })
+        }
+    }
+
+    /// The subnet of this prefix length that contains an address. `None` if the prefix is longer than the
+    /// address, and for an IPv6 subnet that would contain all IPv4 addresses.
+    pub fn containing(addr: Addr, prefix: u8) -> Option<Self> {
+        let subnet = Self::around(addr.into(), prefix)?;
+        let any_ipv4 = Addr::from(Ipv4Addr::UNSPECIFIED);
+        let mixed = subnet.is_ipv6() && subnet.bounds().contains(&any_ipv4.to_bits());
+        (!mixed).then_some(subnet)
+    }
+
+    /// Like [`Self::containing`], but also for an IPv6 subnet such as `::/0`, which then leaves out the IPv4
+    /// addresses. That suits a filter, but not a pool, whose addresses must be consecutive.
+    pub fn around(ip: IpAddr, prefix: u8) -> Option<Self> {
+        (prefix <= Addr::from(ip).width()).then(|| Self {
+            first: masked(ip.to_canonical(), prefix).into(),
+            prefix,
+        })
+    }
+
+    /// The first address, which names the subnet.
+    pub const fn first(self) -> Addr {
+        self.first
+    }
+
+    /// The prefix length: up to 32 for IPv4, up to 128 for IPv6.
+    pub const fn prefix(self) -> u8 {
+        self.prefix
+    }
+
+    /// Whether its addresses are IPv6 ones.
+    pub const fn is_ipv6(self) -> bool {
+        self.first.is_ipv6()
+    }
+
+    /// Its addresses as numbers.
+    pub fn bounds(self) -> Range<u128> {
+        let start = self.first.to_bits();
+        let host_bits = self.first.width() - self.prefix;
+        let size = 1_u128.checked_shl(host_bits.into()).unwrap_or(u128::MAX);
+        start..start.saturating_add(size)
+    }
+
+    /// The number of addresses, including those that no container gets.
+    pub fn size(self) -> u128 {
+        self.bounds().end - self.first.to_bits()
+    }
+
+    /// Whether an address is in the subnet.
+    pub fn contains(self, addr: Addr) -> bool {
+        addr.is_ipv6() == self.is_ipv6() && self.bounds().contains(&addr.to_bits())
+    }
+
+    /// Whether the two have an address in common.
+    pub fn overlaps(self, other: Self) -> bool {
+        self.contains(other.first) || other.contains(self.first)
+    }
+
+    /// The first IPv4 subnet and the first IPv6 subnet of a list.
+    pub fn first_of_each_family(all: &[Self]) -> Vec<Self> {
+        let of_family = |v6| all.iter().copied().find(|one| one.is_ipv6() == v6);
+        [false, true].into_iter().filter_map(of_family).collect()
+    }
+
+    /// Why it cannot be a pool; `None` if it can.
+    pub fn unfit(self) -> Option<Unfit> {
+        if self.size() < Self::MIN_SUBNET {
+            return Some(Unfit::TooSmall);
+        }
+        if let Some(first) = self.first.to_v4() {
+            let least = match first.octets() {
+                [0 | 127, ..] => 8,
+                [224..=239, ..] => 4,
+                _ => return None,
+            };
+            return (self.prefix >= least).then_some(Unfit::Reserved);
+        }
+        if self.prefix < Self::MIN_PREFIX {
+            return Some(Unfit::TooLarge);
+        }
+        let first = self.first.to_bits() >> 112;
+        match first >> 8 {
+            0 => return Some(Unfit::Special),
+            0xff => return Some(Unfit::Multicast),
+            _ => {}
+        }
+        // Whichever is larger contains the other.
+        let in_common = self.prefix.min(10);
+        ((first ^ 0xfe80) >> (16 - in_common) == 0).then_some(Unfit::LinkLocal)
+    }
+}
+
+impl fmt::Display for Cidr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.first, self.prefix)
+    }
+}
+
+impl fmt::Debug for Cidr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl FromStr for Cidr {
+    type Err = CidrError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parts = || {
+            let (addr, prefix) = text.split_once('/')?;
+            let digits = prefix.bytes().all(|c| c.is_ascii_digit());
+            let prefix = prefix.parse().ok().filter(|_| digits)?;
+            Some((addr.parse().ok()?, prefix))
+        };
+        let (addr, prefix) = parts().ok_or_else(|| CidrError::NotCidr {
+            text: text.to_owned(),
+        })?;
+        Self::new(addr, prefix)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn cidr(text: &str) -> Cidr {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn a_subnet_is_read_and_printed() {
+        for text in [
+            "10.32.0.0/12",
+            "0.0.0.0/0",
+            "255.255.255.255/32",
+            "fd57:1::/64",
+            "8000::/1",
+            "::1/128",
+        ] {
+            assert_eq!(cidr(text).to_string(), text);
+        }
+        assert_eq!(cidr("fd57:1::/64").size(), 1 << 64);
+        assert_eq!(cidr("0.0.0.0/0").size(), 1 << 32);
+        assert_eq!(cidr("10.32.0.0/12").size(), 1 << 20);
+    }
+
+    #[test]
+    fn what_is_no_subnet_is_refused_in_words() {
+        for text in [
+            "",
+            "10.0.0.0",
+            "10.0.0.0/",
+            "/8",
+            "10.0.0.0/+8",
+            "10.0.0/8",
+            "fd57::1::/64",
+            "fd57:1::",
+        ] {
+            assert!(
+                matches!(text.parse::<Cidr>(), Err(CidrError::NotCidr { .. })),
+                "{text}"
+            );
+        }
+        assert_eq!(
+            "10.32.0.1/12".parse::<Cidr>().unwrap_err().to_string(),
+            "invalid subnet - bits after network prefix are not all zero: 10.32.0.1/12"
+        );
+        for (text, why) in [
+            ("10.0.0.0/33", "prefix length 33 of 10.0.0.0 is above 32"),
+            ("fd57::/129", "prefix length 129 of fd57:: is above 128"),
+            (
+                "::/0",
+                "::/0 would have all IPv4 addresses in it (::ffff:0:0/96)",
+            ),
+            (
+                "::/80",
+                "::/80 would have all IPv4 addresses in it (::ffff:0:0/96)",
+            ),
+        ] {
+            let error = text.parse::<Cidr>().unwrap_err().to_string();
+            assert_eq!(error, format!("invalid subnet - {why}"));
+        }
+    }
+
+    #[test]
+    fn ranges_of_special_addresses_are_no_pools() {
+        for (text, why) in [
+            ("10.0.0.0/31", Some(Unfit::TooSmall)),
+            ("fd57::/127", Some(Unfit::TooSmall)),
+            ("f000::/4", Some(Unfit::TooLarge)),
+            ("::/112", Some(Unfit::Special)),
+            ("64:ff9b::/96", Some(Unfit::Special)),
+            ("fe80::/64", Some(Unfit::LinkLocal)),
+            ("febf:1::/64", Some(Unfit::LinkLocal)),
+            ("fe00::/8", Some(Unfit::LinkLocal)),
+            ("ff02::/16", Some(Unfit::Multicast)),
+            ("ff00::/8", Some(Unfit::Multicast)),
+            ("fec0::/10", None),
+            ("fe00::/9", None),
+            ("fd00::/8", None),
+            ("fd57::/126", None),
+            ("2001:db8::/32", None),
+            ("0.0.0.0/0", None),
+            ("10.0.0.0/30", None),
+            ("0.0.0.0/8", Some(Unfit::Reserved)),
+            ("127.1.0.0/16", Some(Unfit::Reserved)),
+            ("224.0.0.0/4", Some(Unfit::Reserved)),
+            ("239.1.0.0/16", Some(Unfit::Reserved)),
+            ("240.0.0.0/4", None),
+        ] {
+            assert_eq!(cidr(text).unfit(), why, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_ipv4_address_is_one_however_it_is_written() {
+        let addr: Addr = "10.32.0.1".parse().unwrap();
+        assert_eq!("::ffff:10.32.0.1".parse(), Ok(addr));
+        assert_eq!(addr.to_string(), "10.32.0.1");
+        assert_eq!(addr.to_v4(), Some(Ipv4Addr::new(10, 32, 0, 1)));
+        let other: Addr = "fd57::1".parse().unwrap();
+        assert_eq!((other.to_v4(), other.to_string()), (None, "fd57::1".into()));
+        assert!(!cidr("0.0.0.0/0").contains(other));
+        assert!(!cidr("8000::/1").overlaps(cidr("0.0.0.0/0")));
+    }
+
+    #[test]
+    fn subnets_overlap_when_one_holds_the_other() {
+        assert!(cidr("10.0.0.0/8").overlaps(cidr("10.32.0.0/12")));
+        assert!(cidr("10.32.0.0/12").overlaps(cidr("10.0.0.0/8")));
+        assert!(!cidr("10.32.0.0/12").overlaps(cidr("10.48.0.0/12")));
+    }
+
+    #[test]
+    fn a_subnet_contains_its_addresses_and_no_others() {
+        let subnet = cidr("10.32.0.0/12");
+        assert!(subnet.contains("10.47.255.255".parse().unwrap()));
+        assert!(subnet.contains("::ffff:10.32.0.1".parse().unwrap()));
+        assert!(!subnet.contains("10.48.0.0".parse().unwrap()));
+        assert!(!subnet.contains("fd00::1".parse().unwrap()));
+        let all = cidr("0.0.0.0/0");
+        assert!(all.contains("203.0.113.9".parse().unwrap()));
+        let v6 = cidr("fd00::/8");
+        assert!(v6.contains("fdff::1".parse().unwrap()));
+    }
+
+    #[test]
+    fn what_is_no_subnet_is_refused() {
+        for text in [
+            "",
+            "10.0.0.0",
+            "10.0.0.0/33",
+            "x/8",
+            "fd00::/129",
+            "10.0.0.0/-1",
+            "10.0.0.1/8",
+        ] {
+            assert!(text.parse::<Cidr>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn all_of_ipv6_has_no_ipv4_address() {
+        let all = Cidr::around("fd00::1".parse().unwrap(), 0).unwrap();
+        assert!(all.contains("2001:db8::1".parse().unwrap()));
+        assert!(!all.contains("10.0.0.1".parse().unwrap()));
+        assert!(!all.overlaps(cidr("10.0.0.0/8")));
+        assert_eq!(all.unfit(), Some(Unfit::TooLarge));
+    }
+
+    proptest! {
+        #[test]
+        fn an_address_lies_in_the_subnet_it_names(ip: IpAddr, prefix in 1_u8..=32) {
+            let addr = Addr::from(ip);
+            prop_assert_eq!(IpAddr::from(addr), ip.to_canonical());
+            let with_ipv4 = (addr.to_bits() ^ 0xffff << 32).leading_zeros() >= prefix.into();
+            let subnet = Cidr::containing(addr, prefix);
+            if addr.is_ipv6() && with_ipv4 {
+                prop_assert_eq!(subnet, None);
+                return Ok(());
+            }
+            let subnet = subnet.unwrap();
+            prop_assert!(subnet.contains(addr) || addr.to_bits() == u128::MAX);
+            prop_assert_eq!(Cidr::new(subnet.first(), prefix), Ok(subnet));
+            prop_assert_eq!(subnet.to_string().parse(), Ok(subnet));
+        }
+
+    }
+}
