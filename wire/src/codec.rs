@@ -80,9 +80,7 @@ impl<'a> Reader<'a> {
     /// Takes bytes preceded by their 16-bit length, at most `limit`.
     pub fn bytes16(&mut self, limit: usize, what: &'static str) -> Result<&'a [u8], Malformed> {
         let value = usize::from(self.u16(what)?);
-        if value > limit {
-            return Err(Malformed::TooLong { what, value, limit });
-        }
+        Malformed::check_len(what, value, limit)?;
         self.take(value, what)
     }
 

@@ -369,9 +369,7 @@ impl Control {
             }),
             FAST => Self::FastDatapath(FastDatapathMessage::read(&mut r)?),
             RELAYED => Self::Relayed(Relayed::read(&mut r)?),
-            value => {
-                return Err(Malformed::unknown("control message kind", value));
-            }
+            value => return Err(Malformed::unknown("control message kind", value)),
         };
         r.finish("control message")?;
         Ok(message)
@@ -403,10 +401,7 @@ impl Hello {
             mtu: r.u16("mtu")?,
             pools: {
                 let count = r.u16("pool count")?;
-                if count > MAX_POOLS {
-                    let (what, value, limit) = ("pool list", count.into(), MAX_POOLS.into());
-                    return Err(Malformed::TooLong { what, value, limit });
-                }
+                Malformed::check_len("pool list", count.into(), MAX_POOLS.into())?;
                 (0..count)
                     .map(|_| r.text(64, "pool").map(str::to_owned))
                     .collect::<Result<_, _>>()?

@@ -54,4 +54,15 @@ impl Malformed {
         let value = value.into();
         Self::Unknown { what, value }
     }
+
+    /// Checks a length or count against the bound that its format sets.
+    ///
+    /// # Errors
+    /// [`Self::TooLong`]
+    pub fn check_len(what: &'static str, value: usize, limit: usize) -> Result<(), Self> {
+        if value > limit {
+            return Err(Self::TooLong { what, value, limit });
+        }
+        Ok(())
+    }
 }

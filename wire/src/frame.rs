@@ -15,7 +15,7 @@ use etherparse::{
 use crate::{MacAddr, Malformed};
 
 /// The number of an overlay network on the wire: 24 bits, 0 is the default network `weft`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Network(u32);
 
 impl Network {
@@ -43,12 +43,6 @@ impl From<Network> for u32 {
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)
-    }
-}
-
-impl fmt::Debug for Network {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Network({})", self.0)
     }
 }
 
@@ -117,12 +111,10 @@ impl<'a> Frame<'a> {
     pub fn sender(&self) -> Option<IpAddr> {
         let (kind, packet) = self.packet()?;
         match kind {
-            EtherType::IPV4 => Some(
-                Ipv4HeaderSlice::from_slice(packet)
-                    .ok()?
-                    .source_addr()
-                    .into(),
-            ),
+            EtherType::IPV4 => {
+                let header = Ipv4HeaderSlice::from_slice(packet).ok()?;
+                Some(header.source_addr().into())
+            }
             EtherType::IPV6 => {
                 let header = Ipv6HeaderSlice::from_slice(packet).ok()?;
                 let source = header.source_addr();
@@ -160,7 +152,7 @@ const TAGS: [EtherType; 3] = [
     EtherType::PROVIDER_BRIDGING,
     EtherType::VLAN_DOUBLE_TAGGED_FRAME,
 ];
-const IPV6_HEADER: usize = 40;
+pub(crate) const IPV6_HEADER: usize = 40;
 const ICMPV6_HEADER: usize = 8;
 /// The type of a neighbour advertisement.
 const ADVERTISEMENT: u8 = 136;

@@ -68,10 +68,8 @@ impl FromStr for MacAddr {
         for byte in &mut bytes {
             let part = parts.next().ok_or_else(wrong)?;
             let hex = part.len() == 2 && part.bytes().all(|c| c.is_ascii_hexdigit());
-            *byte = hex
-                .then(|| u8::from_str_radix(part, 16).ok())
-                .flatten()
-                .ok_or_else(wrong)?;
+            let value = u8::from_str_radix(part, 16).ok();
+            *byte = value.filter(|_| hex).ok_or_else(wrong)?;
         }
         if parts.next().is_some() {
             return Err(wrong());

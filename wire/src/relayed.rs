@@ -63,9 +63,7 @@ impl Relayed {
             OPEN => Part::Open(bytes(r)?),
             BYTES => Part::Bytes(bytes(r)?),
             END => Part::End,
-            value => {
-                return Err(Malformed::unknown("part of a relayed connection", value));
-            }
+            value => return Err(Malformed::unknown("part of a relayed connection", value)),
         };
         Ok(Self {
             source,
@@ -80,9 +78,6 @@ impl Relayed {
 
 fn bytes(r: &mut Reader<'_>) -> Result<Vec<u8>, Malformed> {
     let bytes = r.rest();
-    if bytes.len() > MAX_RELAYED {
-        let (what, value, limit) = ("relayed bytes", bytes.len(), MAX_RELAYED);
-        return Err(Malformed::TooLong { what, value, limit });
-    }
+    Malformed::check_len("relayed bytes", bytes.len(), MAX_RELAYED)?;
     Ok(bytes.to_vec())
 }

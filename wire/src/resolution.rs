@@ -17,7 +17,7 @@ use etherparse::{
     Icmpv6Slice, Icmpv6Type, IpNumber, Ipv6HeaderSlice, PacketBuilder,
 };
 
-use crate::frame::ETHERNET_HEADER;
+use crate::frame::{ETHERNET_HEADER, IPV6_HEADER};
 use crate::{Frame, MacAddr};
 
 /// Somebody asks all others who has an address.
@@ -196,7 +196,7 @@ fn advertised(target: Ipv6Addr, owner: MacAddr) -> [u8; 24] {
 /// ```text
 /// | type | 1 (times 8 bytes) | MAC (6) |
 /// ```
-fn link_layer_option(kind: u8, mac: MacAddr) -> [u8; 8] {
+pub(crate) fn link_layer_option(kind: u8, mac: MacAddr) -> [u8; 8] {
     let [a, b, c, d, e, f] = mac.to_bytes();
     [kind, 1, a, b, c, d, e, f]
 }
@@ -214,12 +214,11 @@ fn group_mac(group: Ipv6Addr) -> MacAddr {
     MacAddr::from_bytes([0x33, 0x33, a, b, c, d])
 }
 
-const IPV6_HEADER: usize = 40;
 /// ICMPv6 header, target, one option.
 const SOLICITATION: usize = 8 + 16 + 8;
 /// A hop limit that only a packet from the same link can have.
-const ON_LINK: u8 = 255;
-const SOURCE_LINK_LAYER: u8 = 1;
+pub(crate) const ON_LINK: u8 = 255;
+pub(crate) const SOURCE_LINK_LAYER: u8 = 1;
 const TARGET_LINK_LAYER: u8 = 2;
 const SPEAKS_FOR_ANOTHER: NeighborAdvertisementHeader = NeighborAdvertisementHeader {
     router: false,
@@ -234,7 +233,7 @@ const SPEAKS_FOR_ITSELF: NeighborAdvertisementHeader = NeighborAdvertisementHead
 /// Every host on the link (RFC 4291 §2.7.1).
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 /// The shortest Ethernet frame, without its checksum.
-const MIN_FRAME: usize = 60;
+pub(crate) const MIN_FRAME: usize = 60;
 /// Bytes of the longest answer, which is as long as the solicitation.
 const MAX_ANSWER: usize = ETHERNET_HEADER + IPV6_HEADER + SOLICITATION;
 

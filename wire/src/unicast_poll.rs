@@ -12,7 +12,8 @@ use etherparse::{
     IpNumber, Ipv6HeaderSlice, PacketBuilder,
 };
 
-use crate::frame::ETHERNET_HEADER;
+use crate::frame::{ETHERNET_HEADER, IPV6_HEADER};
+use crate::resolution::{MIN_FRAME, ON_LINK, SOURCE_LINK_LAYER, link_layer_option};
 use crate::{Frame, MacAddr};
 
 /// The ethertype that answers about an address have.
@@ -46,8 +47,7 @@ pub fn poll(asker: MacAddr, owner: MacAddr, addr: IpAddr, len: usize) -> Vec<u8>
         .ok()
         .and_then(|arp| builder.arp(arp).write_to_slice(&mut frame).ok()),
         IpAddr::V6(addr) => {
-            let [a, b, c, d, e, f] = asker.to_bytes();
-            let source_link_layer = [1, 1, a, b, c, d, e, f];
+            let source_link_layer = link_layer_option(SOURCE_LINK_LAYER, asker);
             let body = [&addr.octets()[..], &source_link_layer].concat();
             builder
                 .ipv6(link_local(asker).octets(), addr.octets(), ON_LINK)
@@ -91,11 +91,6 @@ fn link_local(mac: MacAddr) -> Ipv6Addr {
     Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a, b, c, 0xff, 0xfe, d, e, f])
 }
 
-const IPV6_HEADER: usize = 40;
-/// A hop limit that only a packet from the same link can have.
-const ON_LINK: u8 = 255;
-/// The shortest Ethernet frame, without its checksum.
-const MIN_FRAME: usize = 60;
 /// A solicitation with its one option: headers of Ethernet, IPv6 and ICMPv6, target, MAC.
 const MIN_SOLICITATION: usize = ETHERNET_HEADER + IPV6_HEADER + 8 + 16 + 8;
 
