@@ -361,14 +361,9 @@ impl Gossip {
     /// A newer run with our name: told when it has come, and again while others have a connection with
     /// it, so that one that is gone is not told of for as long as it is remembered.
     fn find_duplicate(&mut self, now: Instant) -> Option<Change> {
-        let runs: Vec<Run> = self
-            .store
-            .runs_of(self.us.name)
-            .map(|(run, _)| run)
-            .collect();
-        let (newest, older) = runs.split_last()?;
-        let newest = *newest;
         let us = self.us;
+        let runs: Vec<Run> = self.store.runs_of(us.name).map(|(run, _)| run).collect();
+        let (&newest, older) = runs.split_last()?;
         for run in older.iter().filter(|run| **run != us) {
             self.forget(*run);
         }

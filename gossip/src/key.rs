@@ -27,7 +27,7 @@ use std::net::IpAddr;
 use thiserror::Error;
 use weft_wire::{MacAddr, Network, NetworkKey, PeerName};
 
-use crate::text::{Fields, escape, unescape};
+use crate::text::{Fields, escape, is_hex, unescape};
 use crate::value::{
     Binding, CarrierEntry, ContainerEntry, Link, ParseEntryError, PasswordEntry, PeerInfo,
     Revision, parse_digest,
@@ -281,8 +281,7 @@ impl Topic {
 
     fn parse_password(rest: &str) -> Option<Self> {
         let id = unescape(rest)?;
-        let hex = |c: u8| matches!(c, b'0'..=b'9' | b'a'..=b'f');
-        (id.len() == 8 && id.bytes().all(hex)).then_some(Self::Password(id))
+        (id.len() == 8 && is_hex(&id)).then_some(Self::Password(id))
     }
 
     fn parse_name(rest: &str) -> Option<Self> {

@@ -79,13 +79,11 @@ pub(crate) struct Set<'a> {
 /// # Errors
 /// The bytes are not what the format says.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Message<'_>, Malformed> {
-    if bytes.len() > MAX_MESSAGE {
-        return Err(too_long("gossip message", bytes.len(), MAX_MESSAGE));
-    }
+    Malformed::check_len("gossip message", bytes.len(), MAX_MESSAGE)?;
     let mut r = Reader::new(bytes);
     let version = r.u8("gossip version")?;
     if version != VERSION {
-        return Err(unknown("gossip version", version));
+        return Err(Malformed::unknown("gossip version", version));
     }
     let message = match r.u8("gossip kind")? {
         SUMMARY => Message::Summary(r.u128("gossip sum")?),
@@ -95,23 +93,15 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Message<'_>, Malformed> {
         }
         DIGEST => {
             let mask = r.u64("gossip mask")?;
-            let mut runs = Vec::new();
-            while r.remaining() > 0 {
-                let (run, known) = read_known(&mut r)?;
-                runs.push((run, known, r.bool("told")?));
-            }
-            Message::Digest(mask, runs)
+            Message::Digest(mask, read_all(&mut r, read_told)?)
         }
-        PULL => Message::Pull(read_runs(&mut r)?),
+        PULL => Message::Pull(read_all(&mut r, read_known)?),
         DELTA => {
             let more = r.bool("gossip delta")?;
-            let mut blocks = Vec::new();
-            while r.remaining() > 0 {
-                blocks.push(read_block(&mut r)?);
-            }
+            let blocks = read_all(&mut r, read_block)?;
             Message::Delta { more, blocks }
         }
-        value => return Err(unknown("gossip kind", value)),
+        value => return Err(Malformed::unknown("gossip kind", value)),
     };
     r.finish("gossip message")?;
     Ok(message)
@@ -149,7 +139,9 @@ pub(crate) fn digest(mask: u64, runs: &[(Run, Known, bool)]) -> Vec<u8> {
 pub(crate) fn pull(runs: &[(Run, Known)]) -> Vec<u8> {
     let mut w = Writer::new();
     w.raw(&[VERSION, PULL]);
-    write_runs(&mut w, runs);
+    for (run, known) in runs {
+        write_known(&mut w, *run, *known);
+    }
     w.into_bytes()
 }
 
@@ -229,7 +221,9 @@ fn read_block<'a>(r: &mut Reader<'a>) -> Result<Block<'a>, Malformed> {
         if step == 0 {
             break;
         }
-        version = version.checked_add(step).ok_or(unknown("write", 0))?;
+        version = version
+            .checked_add(step)
+            .ok_or(Malformed::unknown("write", 0_u8))?;
         let is_set = r.bool("write")?;
         let key = text(r, MAX_KEY, "key")?;
         let value = match is_set {
@@ -244,7 +238,7 @@ fn read_block<'a>(r: &mut Reader<'a>) -> Result<Block<'a>, Malformed> {
     }
     // What is said to be complete is: no write is beyond, and the sender has no less.
     if version > until || until > known.version {
-        return Err(unknown("block", 0));
+        return Err(Malformed::unknown("block", 0_u8));
     }
     Ok(Block {
         run,
@@ -256,18 +250,21 @@ fn read_block<'a>(r: &mut Reader<'a>) -> Result<Block<'a>, Malformed> {
     })
 }
 
-fn read_runs(r: &mut Reader<'_>) -> Result<Vec<(Run, Known)>, Malformed> {
-    let mut runs = Vec::new();
+/// Reads items until the message ends.
+fn read_all<'a, T>(
+    r: &mut Reader<'a>,
+    read: fn(&mut Reader<'a>) -> Result<T, Malformed>,
+) -> Result<Vec<T>, Malformed> {
+    let mut items = Vec::new();
     while r.remaining() > 0 {
-        runs.push(read_known(r)?);
+        items.push(read(r)?);
     }
-    Ok(runs)
+    Ok(items)
 }
 
-fn write_runs(w: &mut Writer, runs: &[(Run, Known)]) {
-    for (run, known) in runs {
-        write_known(w, *run, *known);
-    }
+fn read_told(r: &mut Reader<'_>) -> Result<(Run, Known, bool), Malformed> {
+    let (run, known) = read_known(r)?;
+    Ok((run, known, r.bool("told")?))
 }
 
 fn read_known(r: &mut Reader<'_>) -> Result<(Run, Known), Malformed> {
@@ -298,12 +295,12 @@ fn number(r: &mut Reader<'_>, what: &'static str) -> Result<u64, Malformed> {
         if byte & 0x80 == 0 {
             // A number has one spelling.
             return match byte == 0 && shift > 0 {
-                true => Err(unknown(what, byte)),
+                true => Err(Malformed::unknown(what, byte)),
                 false => Ok(value),
             };
         }
     }
-    Err(unknown(what, u8::MAX))
+    Err(Malformed::unknown(what, u8::MAX))
 }
 
 fn write_number(w: &mut Writer, mut value: u64) {
@@ -321,24 +318,13 @@ fn low_bits(value: u64) -> u8 {
 
 fn text<'a>(r: &mut Reader<'a>, limit: usize, what: &'static str) -> Result<&'a str, Malformed> {
     let len = usize::try_from(number(r, what)?).unwrap_or(usize::MAX);
-    if len > limit {
-        return Err(too_long(what, len, limit));
-    }
+    Malformed::check_len(what, len, limit)?;
     std::str::from_utf8(r.take(len, what)?).map_err(|_| Malformed::NotText { what })
 }
 
 fn write_text(w: &mut Writer, text: &str) {
     write_number(w, text.len() as u64);
     w.raw(text.as_bytes());
-}
-
-fn unknown(what: &'static str, value: u8) -> Malformed {
-    let value = value.into();
-    Malformed::Unknown { what, value }
-}
-
-fn too_long(what: &'static str, value: usize, limit: usize) -> Malformed {
-    Malformed::TooLong { what, value, limit }
 }
 
 const VERSION: u8 = 1;

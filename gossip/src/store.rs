@@ -193,10 +193,8 @@ impl State {
     }
 
     fn put(&mut self, key: &str, value: Option<&str>, version: u64, died: Option<Instant>) {
-        let (shared, before) = match self.keys.remove_entry(key) {
-            Some((shared, before)) => (shared, Some(before)),
-            None => (Arc::from(key), None),
-        };
+        let (shared, before) = self.keys.remove_entry(key).unzip();
+        let shared = shared.unwrap_or_else(|| Arc::from(key));
         if let Some(before) = before {
             self.writes.remove(&before.version);
             self.tombstones.remove(&before.version);

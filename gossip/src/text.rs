@@ -17,8 +17,8 @@ pub(crate) fn escape(text: &str) -> String {
             out.push(char::from(byte));
         } else {
             out.push('%');
-            out.extend(hex_digit(byte >> 4));
-            out.extend(hex_digit(byte & 0xf));
+            out.extend(char::from_digit((byte >> 4).into(), 16));
+            out.extend(char::from_digit((byte & 0xf).into(), 16));
         }
     }
     out
@@ -39,16 +39,17 @@ pub(crate) fn unescape(text: &str) -> Option<String> {
     String::from_utf8(out).ok()
 }
 
-fn hex_digit(nibble: u8) -> Option<char> {
-    char::from_digit(nibble.into(), 16)
-}
-
 fn hex_value(digit: u8) -> Option<u8> {
     match digit {
         b'0'..=b'9' => Some(digit - b'0'),
         b'a'..=b'f' => Some(digit - b'a' + 10),
         _ => None,
     }
+}
+
+/// Whether it is all lowercase hex digits.
+pub(crate) fn is_hex(text: &str) -> bool {
+    text.bytes().all(|digit| hex_value(digit).is_some())
 }
 
 /// A value being read: `field=value` pairs with single spaces between.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use thiserror::Error;
 use weft_wire::{Nickname, PeerUid};
 
-use crate::text::{Fields, escape, unescape};
+use crate::text::{Fields, escape, is_hex, unescape};
 
 /// Who a peer is and where it can be reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,8 +124,7 @@ pub struct SecretKey(String);
 impl SecretKey {
     /// Reads one.
     pub fn parse(text: &str) -> Option<Self> {
-        let hex = |c: u8| matches!(c, b'0'..=b'9' | b'a'..=b'f');
-        (text.len() == 64 && text.bytes().all(hex)).then(|| Self(text.to_owned()))
+        (text.len() == 64 && is_hex(text)).then(|| Self(text.to_owned()))
     }
 
     /// Its digits.
@@ -157,22 +156,6 @@ pub enum ParseEntryError {
     TooLong(usize),
 }
 
-impl PeerInfo {
-    /// The most addresses a peer tells of itself.
-    pub const MAX_ADDRESSES: usize = 64;
-    /// The longest version text, in bytes.
-    pub const MAX_VERSION: usize = 64;
-    /// The longest name of a node with its cluster, in bytes.
-    pub const MAX_NODE: usize = 320;
-    /// The most default ranges: one of each family.
-    pub const MAX_RANGES: usize = 2;
-}
-
-impl Binding {
-    /// The most IP addresses of one MAC.
-    pub const MAX_ADDRESSES: usize = 64;
-}
-
 impl fmt::Display for PeerInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
@@ -198,6 +181,15 @@ impl fmt::Display for PeerInfo {
 }
 
 impl PeerInfo {
+    /// The most addresses a peer tells of itself.
+    pub const MAX_ADDRESSES: usize = 64;
+    /// The longest version text, in bytes.
+    pub const MAX_VERSION: usize = 64;
+    /// The longest name of a node with its cluster, in bytes.
+    pub const MAX_NODE: usize = 320;
+    /// The most default ranges: one of each family.
+    pub const MAX_RANGES: usize = 2;
+
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
         let nickname = text(fields, "nickname")?;
         let version = text(fields, "version")?;
@@ -205,12 +197,8 @@ impl PeerInfo {
         if version.len() > Self::MAX_VERSION || version.chars().any(char::is_control) {
             return Err(ParseEntryError::Field("version"));
         }
-        let node = fields.find("node").map(|_| text(fields, "node"));
-        let node = node.transpose()?;
-        if node
-            .as_ref()
-            .is_some_and(|node| node.len() > Self::MAX_NODE)
-        {
+        let node = optional(fields, "node", text)?;
+        if node.as_ref().map_or(0, String::len) > Self::MAX_NODE {
             return Err(ParseEntryError::Field("node"));
         }
         let ranges = match fields.find("ranges") {
@@ -274,11 +262,8 @@ impl Link {
             established: flag(fields, "established")?,
             outbound: flag(fields, "outbound")?,
             address: parsed(fields, "address")?,
-            datagrams: match fields.find("datagrams") {
-                None => None,
-                Some(_) => Some(parsed(fields, "datagrams")?),
-            },
-            relayed: fields.find("relayed").is_some() && flag(fields, "relayed")?,
+            datagrams: optional(fields, "datagrams", parsed)?,
+            relayed: optional(fields, "relayed", flag)?.unwrap_or(false),
         })
     }
 }
@@ -291,6 +276,9 @@ impl fmt::Display for Binding {
 }
 
 impl Binding {
+    /// The most IP addresses of one MAC.
+    pub const MAX_ADDRESSES: usize = 64;
+
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
         Ok(Self {
             registered: flag(fields, "registered")?,
@@ -311,11 +299,9 @@ impl fmt::Display for PasswordEntry {
 
 impl PasswordEntry {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
-        let key = fields.find("key").map(SecretKey::parse);
+        let secret = |key| SecretKey::parse(key).ok_or(ParseEntryError::Field("key"));
         Ok(Self {
-            key: key
-                .map(|key| key.ok_or(ParseEntryError::Field("key")))
-                .transpose()?,
+            key: fields.find("key").map(secret).transpose()?,
             since: parsed(fields, "since")?,
         })
     }
@@ -333,10 +319,8 @@ impl fmt::Display for Revision {
 
 impl Revision {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
-        let is_there = fields.find("manifest").is_some();
-        let manifest = is_there.then(|| text(fields, "manifest"));
         Ok(Self {
-            manifest: manifest.transpose()?.map(Arc::from),
+            manifest: optional(fields, "manifest", text)?.map(Arc::from),
             since: parsed(fields, "since")?,
         })
     }
@@ -357,14 +341,13 @@ impl ContainerEntry {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
         let labels = required(fields, "labels")?.split(',');
         let labels = labels.filter(|label| !label.is_empty()).map(|label| {
-            let label = unescape(label).ok_or(ParseEntryError::Field("labels"))?;
-            let pair = label
-                .split_once('=')
-                .ok_or(ParseEntryError::Field("labels"))?;
-            Ok((pair.0.to_owned(), pair.1.to_owned()))
+            let label = unescape(label)?;
+            let (key, value) = label.split_once('=')?;
+            Some((key.to_owned(), value.to_owned()))
         });
+        let labels: Option<_> = labels.collect();
         Ok(Self {
-            labels: labels.collect::<Result<_, _>>()?,
+            labels: labels.ok_or(ParseEntryError::Field("labels"))?,
             addresses: parse_list(fields, "addresses", Binding::MAX_ADDRESSES)?,
         })
     }
@@ -383,21 +366,18 @@ impl fmt::Display for CarrierEntry {
 
 impl CarrierEntry {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
-        let is_there = fields.find("trouble").is_some();
-        let trouble = is_there.then(|| text(fields, "trouble"));
         Ok(Self {
             ready: flag(fields, "ready")?,
             carries: flag(fields, "carries")?,
             since: parsed(fields, "since")?,
-            trouble: trouble.transpose()?,
+            trouble: optional(fields, "trouble", text)?,
         })
     }
 }
 
 pub(crate) fn parse_digest(fields: &Fields<'_>) -> Result<String, ParseEntryError> {
     let digest = required(fields, "digest")?;
-    let hex = |c: u8| matches!(c, b'0'..=b'9' | b'a'..=b'f');
-    if (1..=MAX_DIGEST).contains(&digest.len()) && digest.bytes().all(hex) {
+    if (1..=MAX_DIGEST).contains(&digest.len()) && is_hex(digest) {
         Ok(digest.to_owned())
     } else {
         Err(ParseEntryError::Field("digest"))
@@ -406,6 +386,15 @@ pub(crate) fn parse_digest(fields: &Fields<'_>) -> Result<String, ParseEntryErro
 
 fn required<'a>(fields: &Fields<'a>, name: &'static str) -> Result<&'a str, ParseEntryError> {
     fields.find(name).ok_or(ParseEntryError::Missing(name))
+}
+
+/// Reads a field that may be absent.
+fn optional<T>(
+    fields: &Fields<'_>,
+    name: &'static str,
+    read: fn(&Fields<'_>, &'static str) -> Result<T, ParseEntryError>,
+) -> Result<Option<T>, ParseEntryError> {
+    fields.find(name).map(|_| read(fields, name)).transpose()
 }
 
 fn text(fields: &Fields<'_>, name: &'static str) -> Result<String, ParseEntryError> {
@@ -431,16 +420,11 @@ fn parse_list<T: FromStr>(
     name: &'static str,
     most: usize,
 ) -> Result<Vec<T>, ParseEntryError> {
-    let wrong = ParseEntryError::Field(name);
     let items = required(fields, name)?.split(',');
     let items = items.filter(|item| !item.is_empty()).take(most + 1);
-    let items: Result<Vec<T>, _> = items.map(|item| item.parse().map_err(|_| wrong)).collect();
-    items.and_then(|items| {
-        if items.len() > most {
-            return Err(wrong);
-        }
-        Ok(items)
-    })
+    let items: Option<Vec<T>> = items.map(|item| item.parse().ok()).collect();
+    let items = items.filter(|items| items.len() <= most);
+    items.ok_or(ParseEntryError::Field(name))
 }
 
 fn flag(fields: &Fields<'_>, name: &'static str) -> Result<bool, ParseEntryError> {

@@ -469,18 +469,10 @@ fn links_of(state: &State) -> BTreeMap<PeerName, bool> {
 /// Whom an entry tells of a connection with, and whether frames flow over it: gossip may in any case. Not
 /// over one that is relayed, which is for frames alone.
 fn gossip_link(key: &str, value: &str) -> Option<(PeerName, bool)> {
-    match read(key, value)? {
-        Entry::Link(peer, link) => (!link.relayed).then_some((peer, link.established)),
-        Entry::Peer(_)
-        | Entry::Ring(..)
-        | Entry::Name { .. }
-        | Entry::Mac(..)
-        | Entry::Network(_)
-        | Entry::Password(..)
-        | Entry::Shared(..)
-        | Entry::Container(..)
-        | Entry::Carrier(..) => None,
-    }
+    let Entry::Link(peer, link) = read(key, value)? else {
+        return None;
+    };
+    (!link.relayed).then_some((peer, link.established))
 }
 
 /// Whom a connection is with that a key stands for.
