@@ -219,19 +219,12 @@ fn name_asked(asked: &rr::Name, domain: &Domain) -> Option<Name> {
 }
 
 /// Without the addresses that the client is known not to reach, unless there are no others.
-fn nearest(mut found: Vec<IpAddr>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Vec<IpAddr> {
+fn nearest(found: Vec<IpAddr>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Vec<IpAddr> {
     if found.len() > MOST_COMPARED {
         return found;
     }
-    let near: Vec<IpAddr> = found
-        .iter()
-        .copied()
-        .filter(|a| !is_elsewhere(*a))
-        .collect();
-    if !near.is_empty() {
-        found = near;
-    }
-    found
+    let (far, near): (Vec<_>, Vec<_>) = found.into_iter().partition(|addr| is_elsewhere(*addr));
+    if near.is_empty() { far } else { near }
 }
 
 /// What a name with these addresses has of a type.
@@ -239,13 +232,7 @@ fn of_type(kind: RecordType, mut found: Vec<IpAddr>) -> Finding {
     if kind == RecordType::ANY {
         return Finding::Any;
     }
-    found.retain(|addr| {
-        kind == if addr.is_ipv4() {
-            RecordType::A
-        } else {
-            RecordType::AAAA
-        }
-    });
+    found.retain(|addr| address(*addr).record_type() == kind);
     if found.is_empty() {
         Finding::NoData
     } else {
@@ -283,12 +270,8 @@ fn reply(
         Finding::Names(mut found) => {
             // Always in one order: many clients take the first name for the host's own.
             found.truncate(most_records(limit));
-            message.add_answers(
-                found
-                    .iter()
-                    .filter_map(Name::wire)
-                    .map(|name| record(RData::PTR(PTR(name)))),
-            );
+            let names = found.iter().filter_map(Name::wire);
+            message.add_answers(names.map(|name| record(RData::PTR(PTR(name)))));
             Verdict::Found
         }
         Finding::Authority => {
@@ -296,10 +279,8 @@ fn reply(
             Verdict::Found
         }
         Finding::Any => {
-            message.add_answer(record(RData::HINFO(HINFO::new(
-                "RFC8482".into(),
-                String::new(),
-            ))));
+            let info = HINFO::new("RFC8482".into(), String::new());
+            message.add_answer(record(RData::HINFO(info)));
             Verdict::Found
         }
         Finding::NoData => {

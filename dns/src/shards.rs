@@ -26,17 +26,14 @@ impl<K: Ord + Hash + Clone, V: Default + Clone> Shards<K, V> {
         self.parts.get(place(key))?.get(key)
     }
 
-    /// Changes the value of a key, which is made if it is not there, and dropped if `change` says that
-    /// nothing is left of it.
-    pub(crate) fn change(&mut self, key: &K, change: impl FnOnce(&mut V) -> Left) {
+    /// Changes the value of a key, which is made if it is not there, and kept only if `change` returns
+    /// true, as with `retain`.
+    pub(crate) fn change(&mut self, key: &K, change: impl FnOnce(&mut V) -> bool) {
         let Some(part) = self.parts.get_mut(place(key)).map(Arc::make_mut) else {
             return;
         };
-        match change(part.entry(key.clone()).or_default()) {
-            Left::Something => {}
-            Left::Nothing => {
-                part.remove(key);
-            }
+        if !change(part.entry(key.clone()).or_default()) {
+            part.remove(key);
         }
     }
 
@@ -44,13 +41,6 @@ impl<K: Ord + Hash + Clone, V: Default + Clone> Shards<K, V> {
     pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
         self.parts.iter().flat_map(|part| part.values())
     }
-}
-
-/// What a change left of a value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Left {
-    Something,
-    Nothing,
 }
 
 /// Below [`PARTS`], so there always is such a part.
@@ -86,14 +76,9 @@ mod tests {
 
     fn changed(map: &mut Shards<u16, u32>, model: &mut BTreeMap<u16, u32>, steps: &[(u16, bool)]) {
         for (key, stays) in steps {
-            let left = if *stays {
-                Left::Something
-            } else {
-                Left::Nothing
-            };
             map.change(key, |value| {
                 *value += 1;
-                left
+                *stays
             });
             *model.entry(*key).or_default() += 1;
             if !stays {

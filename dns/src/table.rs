@@ -13,7 +13,7 @@ use weft_wire::PeerName;
 
 use crate::fixed::FixedNames;
 use crate::name::Name;
-use crate::shards::{Left, Shards};
+use crate::shards::Shards;
 
 /// One address by which one container answers to one name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -156,7 +156,8 @@ impl NameTable {
 
     /// Removes our own records that match; returned, to be withdrawn.
     pub fn remove_own(&mut self, filter: &Filter) -> Vec<Record> {
-        self.remove_all(|record, us| record.origin == us && filter.matches(record))
+        let us = self.us;
+        self.remove_all(|record| record.origin == us && filter.matches(record))
     }
 
     /// Takes over what another peer published; `false` if it was known.
@@ -188,7 +189,7 @@ impl NameTable {
         if origin == self.us || !self.counts.contains_key(&origin) {
             return 0;
         }
-        self.remove_all(|record, _| record.origin == origin).len()
+        self.remove_all(|record| record.origin == origin).len()
     }
 
     /// Every record, by name.
@@ -198,8 +199,7 @@ impl NameTable {
 
     /// The same number on all peers that know the same records: a sum of their FNV-1a hashes.
     pub fn checksum(&self) -> u64 {
-        let records = self.names.values().flat_map(|entry| &entry.records);
-        records.fold(0, |sum, record| sum.wrapping_add(hash(record)))
+        self.unordered().map(hash).fold(0, u64::wrapping_add)
     }
 
     /// Our own records, by name.
@@ -213,12 +213,9 @@ impl NameTable {
         if let Some(addresses) = self.fixed.lookup(name) {
             return addresses.to_vec();
         }
-        let records = self.names.find(name).map(|entry| &entry.records);
-        let mut addresses: Vec<IpAddr> = records
-            .into_iter()
-            .flatten()
-            .map(|record| record.addr)
-            .collect();
+        let entry = self.names.find(name).into_iter();
+        let records = entry.flat_map(|entry| &entry.records);
+        let mut addresses: Vec<IpAddr> = records.map(|record| record.addr).collect();
         addresses.sort_unstable();
         addresses.dedup();
         addresses
@@ -240,18 +237,18 @@ impl NameTable {
     }
 
     fn records_where(&self, wanted: impl Fn(&Record) -> bool) -> Vec<&Record> {
-        let all = self
-            .names
-            .values()
-            .flat_map(|entry| &entry.records)
-            .map(|record| &**record);
-        let mut found: Vec<&Record> = all.filter(|record| wanted(record)).collect();
+        let mut found: Vec<&Record> = self.unordered().filter(|record| wanted(record)).collect();
         found.sort_unstable();
         found
     }
 
-    fn remove_all(&mut self, unwanted: impl Fn(&Record, PeerName) -> bool) -> Vec<Record> {
-        let found = self.records_where(|record| unwanted(record, self.us));
+    fn unordered(&self) -> impl Iterator<Item = &Record> {
+        let records = self.names.values().flat_map(|entry| &entry.records);
+        records.map(Arc::as_ref)
+    }
+
+    fn remove_all(&mut self, unwanted: impl Fn(&Record) -> bool) -> Vec<Record> {
+        let found = self.records_where(unwanted);
         let found: Vec<Record> = found.into_iter().cloned().collect();
         for record in &found {
             self.remove(record);
@@ -276,17 +273,17 @@ impl NameTable {
         let record = Arc::new(record);
         self.names.change(&record.name, |entry| {
             put(&mut entry.records, &record);
-            entry.left()
+            entry.is_used()
         });
         for parent in record.name.parents() {
             self.names.change(&parent, |entry| {
                 entry.under += 1;
-                entry.left()
+                entry.is_used()
             });
         }
         self.addresses.change(&record.addr, |records| {
             put(records, &record);
-            Left::Something
+            true
         });
         Ok(true)
     }
@@ -297,21 +294,17 @@ impl NameTable {
         }
         self.names.change(&record.name, |entry| {
             take(&mut entry.records, record);
-            entry.left()
+            entry.is_used()
         });
         for parent in record.name.parents() {
             self.names.change(&parent, |entry| {
                 entry.under = entry.under.saturating_sub(1);
-                entry.left()
+                entry.is_used()
             });
         }
         self.addresses.change(&record.addr, |records| {
             take(records, record);
-            if records.is_empty() {
-                Left::Nothing
-            } else {
-                Left::Something
-            }
+            !records.is_empty()
         });
         let count = self.counts.remove(&record.origin).unwrap_or(0);
         if count > 1 {
@@ -333,11 +326,7 @@ impl NameTable {
                 .for_each(|parent| *under.entry(parent).or_default() += 1);
         }
         assert_eq!(counts, self.counts);
-        assert!(
-            self.names
-                .values()
-                .all(|entry| entry.left() == Left::Something)
-        );
+        assert!(self.names.values().all(Entry::is_used));
         assert!(
             self.names
                 .values()
@@ -364,12 +353,8 @@ impl NameTable {
 }
 
 impl Entry {
-    fn left(&self) -> Left {
-        if self.records.is_empty() && self.under == 0 {
-            Left::Nothing
-        } else {
-            Left::Something
-        }
+    fn is_used(&self) -> bool {
+        !self.records.is_empty() || self.under > 0
     }
 }
 
