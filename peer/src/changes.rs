@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use tracing::{debug, info};
 use weft_gossip::{Change, Entry, Event};
+use weft_router::macs::table::Location;
 use weft_wire::PeerName;
 
 use crate::{Effect, Peer};
@@ -72,7 +73,9 @@ impl Peer {
                 container,
                 addr,
             } => self.on_name_gone(peer, &fqdn, &container, addr),
-            Entry::Mac(network, mac, _) => self.on_binding_gone(peer, (network, mac), now),
+            Entry::Mac(network, mac, _) => {
+                self.withdraw_mac((network, mac), Location::Peer(peer), now)
+            }
             Entry::Network(_)
             | Entry::Password(..)
             | Entry::Shared(..)

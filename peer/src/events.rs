@@ -77,14 +77,11 @@ impl Peer {
             // The container is cut off: the data plane lets it speak no more, and its names go.
             IpamEvent::Conflict { container, .. } => {
                 self.is_forwarding_old = true;
-                let container = Some(container.as_str().to_owned());
-                self.remove_names(
-                    &Filter {
-                        container,
-                        ..Filter::default()
-                    },
-                    now,
-                );
+                let filter = Filter {
+                    container: Some(container.to_string()),
+                    ..Filter::default()
+                };
+                self.remove_names(&filter, now);
             }
             IpamEvent::Send { .. } | IpamEvent::Answer { .. } | IpamEvent::Joined(_) => {}
         }

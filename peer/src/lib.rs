@@ -129,7 +129,7 @@ impl Peer {
                 self.on_ipam(event, now);
             } else if let Some(event) = self.router.poll_event() {
                 self.on_router(event, now);
-            } else if let Some(event) = self.macs.poll_event() {
+            } else if let Some(event) = self.macs.local.poll_event() {
                 self.on_local_macs(event, now);
             } else if self.changes < MAX_CHANGES
                 && let Some(event) = self.gossip.poll_event()
@@ -162,7 +162,7 @@ impl Peer {
             self.router.poll_timeout(),
             self.ipam.poll_timeout(),
             self.gossip.poll_timeout(),
-            self.macs.poll_timeout(),
+            self.macs.local.poll_timeout(),
         ];
         all.into_iter().flatten().min()
     }

@@ -28,7 +28,7 @@ pub use weft_router::macs::local::Key;
 pub struct Macs {
     table: MacTable,
     bindings: Bindings,
-    local: LocalMacs,
+    pub(crate) local: LocalMacs,
 }
 
 impl Macs {
@@ -63,14 +63,6 @@ impl Macs {
         let published = self.local.published();
         let entry = |(key, kind, addresses): (Key, Kind, &[_])| entry(key, kind, addresses);
         published.map(entry).collect()
-    }
-
-    pub(crate) fn poll_event(&mut self) -> Option<local::Event> {
-        self.local.poll_event()
-    }
-
-    pub(crate) fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        self.local.poll_timeout()
     }
 }
 
@@ -165,11 +157,6 @@ impl Peer {
         self.is_forwarding_old = true;
     }
 
-    /// A peer says no more that a MAC is on its host.
-    pub(crate) fn on_binding_gone(&mut self, peer: PeerName, key: Key, now: Instant) {
-        self.withdraw_mac(key, Location::Peer(peer), now);
-    }
-
     /// A peer is gone, and with it the MACs behind it.
     pub(crate) fn forget_macs_of(&mut self, peer: PeerName, now: Instant) {
         self.is_forwarding_old |= self.macs.bindings.remove_peer(peer);
@@ -185,7 +172,7 @@ impl Peer {
         }
     }
 
-    fn withdraw_mac(&mut self, key: Key, at: Location, now: Instant) {
+    pub(crate) fn withdraw_mac(&mut self, key: Key, at: Location, now: Instant) {
         let (network, mac) = key;
         self.macs.bindings.unbind(network, mac, at);
         self.is_forwarding_old = true;
