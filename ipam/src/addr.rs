@@ -73,6 +73,23 @@ impl Span {
         Self { start, end }
     }
 
+    /// Whether the two have an address in common.
+    pub(crate) fn overlaps(self, other: Self) -> bool {
+        !self.intersect(other).is_empty()
+    }
+
+    /// Joins each span of an ordered list with those that it touches.
+    pub(crate) fn coalesce(ordered: impl IntoIterator<Item = Self>) -> Vec<Self> {
+        let mut spans: Vec<Self> = Vec::new();
+        for span in ordered {
+            match spans.last_mut() {
+                Some(last) if last.end == span.start => last.end = span.end,
+                Some(_) | None => spans.push(span),
+            }
+        }
+        spans
+    }
+
     /// The first and the last address; `None` if there are none.
     pub(crate) fn ends(self) -> Option<(Addr, Addr)> {
         let last = self.end.checked_sub(1).filter(|last| *last >= self.start)?;

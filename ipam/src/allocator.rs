@@ -375,6 +375,14 @@ impl Allocator {
         self.announce();
     }
 
+    /// Takes on a ring that was made here, and sends it to every live peer.
+    pub(crate) fn publish_ring(&mut self, ring: Ring, now: Instant) {
+        self.set_ring(ring, now);
+        for peer in self.live() {
+            self.send_ring(peer, 0);
+        }
+    }
+
     pub(crate) fn dirty(&mut self) {
         self.out.dirty = true;
     }

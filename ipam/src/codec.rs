@@ -38,9 +38,7 @@ impl Input<'_> {
         what: &'static str,
     ) -> Result<L, Malformed> {
         let value = usize::try_from(self.bytes.u32(what)?).unwrap_or(usize::MAX);
-        if value > limit {
-            return Err(Malformed::TooLong { what, value, limit });
-        }
+        Malformed::check_len(what, value, limit)?;
         (0..value).map(|_| self.read(what)).collect()
     }
 }
@@ -125,11 +123,8 @@ impl<T: Field> Field for Option<T> {
     }
 
     fn read(input: &mut Input<'_>, what: &'static str) -> Result<Self, Malformed> {
-        input
-            .bytes
-            .bool(what)?
-            .then(|| input.read(what))
-            .transpose()
+        let is_some = input.bytes.bool(what)?;
+        is_some.then(|| input.read(what)).transpose()
     }
 }
 

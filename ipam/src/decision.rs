@@ -49,7 +49,7 @@ impl Decision {
     /// Whether it takes over a peer, or part of what that peer owns.
     pub(crate) fn concerns(&self, peer: PeerName, owned: &[Span]) -> bool {
         let ranges = self.ranges();
-        let meets = |span: &Span| ranges.iter().any(|r| !r.intersect(*span).is_empty());
+        let meets = |span: &Span| ranges.iter().any(|r| r.overlaps(*span));
         self.taken.contains(&peer) || owned.iter().any(meets)
     }
 }

@@ -49,11 +49,8 @@ impl FromStr for ContainerId {
     type Err = Malformed;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (what, value, limit) = ("container id", text.len(), Self::MAX);
-        match value > limit {
-            true => Err(Malformed::TooLong { what, value, limit }),
-            false => Ok(Self::new(text)),
-        }
+        Malformed::check_len("container id", text.len(), Self::MAX)?;
+        Ok(Self::new(text))
     }
 }
 
@@ -240,7 +237,7 @@ impl Space {
         for gap in within.flat_map(|span| self.gaps(span)) {
             free += gap.size();
             let part = gap.largest_aligned();
-            let of_use = part.filter(|part| !part.intersect(Span::hosts(subnet)).is_empty());
+            let of_use = part.filter(|part| part.overlaps(Span::hosts(subnet)));
             if of_use.map(Span::size) > best.map(Span::size) {
                 best = of_use;
             }
@@ -308,9 +305,7 @@ fn starting_point(us: PeerName, subnet: Cidr) -> Position {
         .write(&[subnet.prefix()])
         .finish();
     // The upper half of the hash is mixed better.
-    let [a, b, c, d, e, f, g, h, ..] = hash.to_be_bytes();
-    let hash = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
-    hosts.start + u128::from(hash).checked_rem(hosts.size()).unwrap_or(0)
+    hosts.start + (hash >> 64).checked_rem(hosts.size()).unwrap_or(0)
 }
 
 #[cfg(test)]

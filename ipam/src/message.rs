@@ -89,7 +89,7 @@ pub(crate) enum Message {
 }
 
 /// Why a peer does not grant what it was asked for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Denial {
     /// It has nothing free, or uses the address itself.
     InUse,

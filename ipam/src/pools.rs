@@ -191,10 +191,8 @@ impl Pools {
         subnet: Option<Cidr>,
         now: Instant,
     ) {
-        let pool = match subnet {
-            Some(subnet) => self.overlapping(subnet).or_else(|| self.default_pool()),
-            None => self.default_pool(),
-        };
+        let pool = subnet.and_then(|subnet| self.overlapping(subnet));
+        let pool = pool.or_else(|| self.default_pool());
         match pool.and_then(|pool| self.allocators.get_mut(&pool)) {
             Some(allocator) => allocator.allocate(id, container, subnet, now),
             None => self.answer(id, Err(RequestError::NoPool)),
@@ -409,12 +407,9 @@ impl Pools {
     /// All allocators, that of the default pool first.
     pub fn iter(&self) -> impl Iterator<Item = &Allocator> {
         let default = self.default_pool();
-        let first = default.and_then(|pool| self.allocators.get(&pool));
-        let others = self
-            .allocators
-            .iter()
-            .filter(move |(pool, _)| Some(**pool) != default);
-        first.into_iter().chain(others.map(|(_, a)| a))
+        let all = self.allocators.values();
+        let others = all.filter(move |a| Some(a.pool()) != default);
+        self.default_allocator().into_iter().chain(others)
     }
 
     /// The allocator of the default pool.

@@ -322,14 +322,8 @@ impl Ring {
 
     /// A peer's ranges in order, adjacent ones joined.
     pub(crate) fn owned_by(&self, peer: PeerName) -> Vec<Span> {
-        let mut spans: Vec<Span> = Vec::new();
-        for (span, _) in self.ranges().filter(|(_, entry)| entry.owner == peer) {
-            match spans.last_mut() {
-                Some(last) if last.end == span.start => last.end = span.end,
-                Some(_) | None => spans.push(span),
-            }
-        }
-        spans
+        let owned = self.ranges().filter(|(_, entry)| entry.owner == peer);
+        Span::coalesce(owned.map(|(span, _)| span))
     }
 
     /// How many addresses each owner has.
@@ -351,16 +345,12 @@ impl Ring {
         from: PeerName,
         to: PeerName,
     ) -> Result<(), GrantError> {
-        let conflicting = |(other, entry): (Span, Entry)| {
-            entry.owner != from && !other.intersect(span).is_empty()
-        };
-        if span.is_empty() || self.ranges().any(conflicting) {
+        let touched = || self.ranges().filter(|(other, _)| other.overlaps(span));
+        if span.is_empty() || touched().any(|(_, entry)| entry.owner != from) {
             return Err(GrantError::NotOwned);
         }
-        let used_up = |(other, entry): (Span, Entry)| {
-            entry.version > u32::MAX - TAKEOVER_STEP && !other.intersect(span).is_empty()
-        };
-        if self.entries.len() + 2 > MAX_ENTRIES_TO_SPLIT || self.ranges().any(used_up) {
+        let used_up = touched().any(|(_, entry)| entry.version > u32::MAX - TAKEOVER_STEP);
+        if self.entries.len() + 2 > MAX_ENTRIES_TO_SPLIT || used_up {
             return Err(GrantError::Full);
         }
         self.split_at(span.start);

@@ -32,12 +32,6 @@ impl Times {
     };
 }
 
-impl Default for Times {
-    fn default() -> Self {
-        Self::DEFAULT
-    }
-}
-
 weft_wire::labelled! {
     /// A safety rule, by its name on the command line of the simulation.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

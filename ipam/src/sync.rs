@@ -79,11 +79,8 @@ impl Sync {
         let nonce = self.nonce();
         let again = now;
         for barrier in self.neighbours.values_mut() {
-            match barrier {
-                Barrier::Asking { .. } | Barrier::Merged => {
-                    *barrier = Barrier::Asking { nonce, again };
-                }
-                Barrier::Open => {}
+            if *barrier != Barrier::Open {
+                *barrier = Barrier::Asking { nonce, again };
             }
         }
     }

@@ -8,7 +8,6 @@ pub(crate) mod election;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use rand_core::Rng;
 use weft_wire::PeerName;
 
 use crate::allocator::Allocator;
@@ -17,7 +16,7 @@ use crate::event::Init;
 use crate::message::Message;
 use crate::paxos::Ballot;
 use crate::ring::{Ring, RingId, RingKind};
-use election::{Outbox, Participants};
+use election::{Outbox, Participants, random_bits};
 
 /// How often an observer asks other peers to make a ring.
 const START_INTERVAL: Duration = Duration::from_secs(5);
@@ -30,7 +29,7 @@ impl Allocator {
         }
         let live = self.live();
         match &self.config.init {
-            Init::Seed(_) => self.found_seeded(now),
+            Init::Seed(names) => self.publish_ring(self.seeded_ring(names), now),
             Init::Observer => {
                 if self.ask_again_at.is_none_or(|at| at <= now) {
                     self.ask_again_at = Some(now + START_INTERVAL);
@@ -40,7 +39,8 @@ impl Allocator {
             Init::Consensus(given) => {
                 if given.is_none() && self.targets == 0 && live.is_empty() {
                     let founders = BTreeSet::from([self.config.us]);
-                    self.found(RingKind::Standalone, &founders, None, now);
+                    let bits = random_bits(&mut self.rng);
+                    self.found(RingKind::Standalone, &founders, bits, now);
                 } else {
                     self.elect(&live, now);
                 }
@@ -73,7 +73,7 @@ impl Allocator {
             Init::Consensus(Some(given)) => *given,
             Init::Consensus(None) | Init::Seed(_) | Init::Observer => {
                 let live = self.live();
-                let voters = live.difference(self.election.abstained()).count();
+                let voters = live.difference(&self.election.abstained).count();
                 1 + self.targets.max(voters)
             }
         };
@@ -128,7 +128,7 @@ impl Allocator {
                     self.send(from, &Message::Abstain);
                     return false;
                 }
-                Init::Seed(_) => self.found_seeded(now),
+                Init::Seed(names) => self.publish_ring(self.seeded_ring(names), now),
             }
         }
         self.send_ring(from, 0);
@@ -142,11 +142,11 @@ impl Allocator {
             quorum: self.quorum(),
         };
         let mut out = Outbox::new();
-        let before = self.election.acceptor().clone();
+        let before = self.election.acceptor.clone();
         let chosen = self
             .election
             .step(participants, &mut self.rng, &mut out, now);
-        if *self.election.acceptor() != before {
+        if self.election.acceptor != before {
             self.dirty();
         }
         for (to, message) in out {
@@ -158,35 +158,15 @@ impl Allocator {
     }
 
     fn found_decreed(&mut self, decree: &Decree, now: Instant) {
-        let bits = Some(decree.bits.0);
-        self.found(RingKind::Consensus, &decree.founders, bits, now);
+        self.found(RingKind::Consensus, &decree.founders, decree.bits.0, now);
     }
 
-    fn found_seeded(&mut self, now: Instant) {
-        let names = match &self.config.init {
-            Init::Seed(names) => names.iter().copied().collect(),
-            Init::Consensus(_) | Init::Observer => BTreeSet::new(),
-        };
-        self.install(Ring::seeded(self.config.pool, &names), now);
+    fn seeded_ring(&self, names: &[PeerName]) -> Ring {
+        Ring::seeded(self.config.pool, &names.iter().copied().collect())
     }
 
-    fn found(
-        &mut self,
-        kind: RingKind,
-        founders: &BTreeSet<PeerName>,
-        bits: Option<u128>,
-        now: Instant,
-    ) {
-        let mut random = || u128::from(self.rng.next_u64()) << 64 | u128::from(self.rng.next_u64());
-        let bits = bits.unwrap_or_else(&mut random);
+    fn found(&mut self, kind: RingKind, founders: &BTreeSet<PeerName>, bits: u128, now: Instant) {
         let ring = Ring::bootstrap(self.config.pool, RingId { kind, bits }, founders);
-        self.install(ring, now);
-    }
-
-    fn install(&mut self, ring: Ring, now: Instant) {
-        self.set_ring(ring, now);
-        for peer in self.live() {
-            self.send_ring(peer, 0);
-        }
+        self.publish_ring(ring, now);
     }
 }

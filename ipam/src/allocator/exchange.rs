@@ -72,7 +72,9 @@ impl Allocator {
             Message::Outbid { ballot, promised } => {
                 self.election.proposer.handle_outbid(ballot, promised);
             }
-            Message::Abstain => self.election.handle_abstain(from),
+            Message::Abstain => {
+                self.election.abstained.insert(from);
+            }
             Message::Elector { ring, message } => {
                 self.handle_elector_message(from, ring, message, now)
             }
@@ -81,7 +83,12 @@ impl Allocator {
     }
 
     pub(crate) fn has_ring(&self, id: RingId) -> bool {
-        self.ring.as_ref().is_some_and(|ring| ring.id() == id)
+        self.ring_with(id).is_some()
+    }
+
+    /// Our ring, if it has this id.
+    pub(crate) fn ring_with(&self, id: RingId) -> Option<&Ring> {
+        self.ring.as_ref().filter(|ring| ring.id() == id)
     }
 
     fn handle_sync(&mut self, from: PeerName, nonce: u32, digest: Digest) {
@@ -101,11 +108,6 @@ impl Allocator {
     ) -> Result<(), Malformed> {
         match (self.ring.clone(), theirs) {
             (None, None) => self.sync.handle_answer(from, nonce),
-            (Some(_), None) => {
-                self.send_newer_ring(from, now);
-                // Without the ring it could not answer what we asked it for.
-                self.space_requests.handle_peer_behind(from, now);
-            }
             (None, Some(theirs)) => {
                 self.set_ring(theirs, now);
                 self.sync.handle_answer(from, nonce);
@@ -122,8 +124,9 @@ impl Allocator {
                 self.adopt_ring(&ours, theirs, now);
                 self.sync.handle_answer(from, nonce);
             }
-            (Some(_), Some(_)) => {
+            (Some(_), _) => {
                 self.send_newer_ring(from, now);
+                // Without our ring it could not answer what we asked it for.
                 self.space_requests.handle_peer_behind(from, now);
             }
         }
@@ -159,13 +162,10 @@ impl Allocator {
 
     /// A peer has no address left in a subnet.
     fn handle_space(&mut self, from: PeerName, id: RingId, subnet: Cidr, now: Instant) {
-        if !self.has_ring(id) {
+        let Some(mut ring) = self.ring_with(id).cloned() else {
             return self.send_ring(from, 0);
-        }
-        let us = self.config.us;
-        let Some(mut ring) = self.ring.clone() else {
-            return;
         };
+        let us = self.config.us;
         if self.leaves_to_others(subnet) {
             let (ring, why) = (id, Denial::InUse);
             return self.send(from, &Message::NoSpace { ring, subnet, why });
@@ -195,18 +195,12 @@ impl Allocator {
 
     /// A peer claims addresses, for containers that hold or request them.
     fn handle_claim(&mut self, from: PeerName, id: RingId, addrs: &[Addr], now: Instant) {
-        if !self.has_ring(id) {
+        let Some(mut ring) = self.ring_with(id).cloned() else {
             return self.send_ring(from, 0);
-        }
+        };
         let us = self.config.us;
-        let Some(mut ring) = self.ring.clone() else {
-            return;
-        };
-        let mut taken: BTreeMap<u8, (Denial, Vec<Addr>)> = BTreeMap::new();
-        let mut keep = |addr, why: Denial| {
-            let (_, addrs) = taken.entry(why as u8).or_insert((why, Vec::new()));
-            addrs.push(addr);
-        };
+        let mut taken: BTreeMap<Denial, Vec<Addr>> = BTreeMap::new();
+        let mut keep = |addr, why| taken.entry(why).or_default().push(addr);
         let usable = self.usable(now);
         let mut tell_ring = false;
         for addr in addrs {
@@ -231,7 +225,7 @@ impl Allocator {
         if tell_ring {
             self.send_ring(from, 0);
         }
-        for (why, addrs) in taken.into_values() {
+        for (why, addrs) in taken {
             let ring = id;
             self.send(from, &Message::Taken { ring, addrs, why });
         }

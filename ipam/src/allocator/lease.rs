@@ -61,15 +61,6 @@ struct Asked {
     owned: Vec<Span>,
 }
 
-/// The last answer of an elector, for the status.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LeaseAnswer {
-    /// How long ago we asked for its last acknowledgement.
-    pub(crate) age: Option<Duration>,
-    /// Its last answer was a refusal.
-    pub(crate) refused: bool,
-}
-
 impl Lease {
     /// There is another ring: earlier acknowledgements are void.
     pub(crate) fn clear(&mut self) {
@@ -142,14 +133,15 @@ impl Allocator {
         self.fresh(elector, self.clock.uptime(now)).is_some()
     }
 
-    /// The last answer of an elector; `None` if it was never asked.
-    pub(crate) fn lease_answer(&self, elector: PeerName, now: Instant) -> Option<LeaseAnswer> {
-        let state = self.lease.electors.get(&elector)?;
-        let age = |acked: &Asked| self.clock.uptime(now).saturating_sub(acked.at);
-        Some(LeaseAnswer {
-            age: state.acked.as_ref().map(age),
-            refused: state.refused,
-        })
+    /// How old the last request is that an elector acknowledged.
+    pub(crate) fn acked_age(&self, elector: PeerName, now: Instant) -> Option<Duration> {
+        let acked = self.lease.electors.get(&elector)?.acked.as_ref()?;
+        Some(self.clock.uptime(now).saturating_sub(acked.at))
+    }
+
+    /// Whether an elector has refused since it last acknowledged.
+    pub(crate) fn is_refused_by(&self, elector: PeerName) -> bool {
+        self.lease.electors.get(&elector).is_some_and(|e| e.refused)
     }
 
     /// Asks the electors that are due.
@@ -157,11 +149,8 @@ impl Allocator {
         let us = self.config.us;
         let mut asked = self.lease.electors.iter();
         let due = asked.any(|(peer, state)| state.again <= now && self.is_live(*peer));
-        let Some(ring) = self
-            .ring
-            .as_ref()
-            .filter(|_| due || self.lease.of != Some(self.digest))
-        else {
+        let changed = self.lease.of != Some(self.digest);
+        let Some(ring) = self.ring.as_ref().filter(|_| due || changed) else {
             return;
         };
         self.lease.of = Some(self.digest);
@@ -245,9 +234,7 @@ impl Allocator {
         match addrs.is_empty() {
             true => 0,
             // The upper half is mixed better.
-            false => u64::try_from(hash.finish() >> 64)
-                .unwrap_or(u64::MAX)
-                .max(1),
+            false => ((hash.finish() >> 64) as u64).max(1),
         }
     }
 
@@ -345,21 +332,17 @@ fn in_at_least(count: usize, lists: &[&[Span]], own: &[Span]) -> Vec<Span> {
         .chain(own)
         .flat_map(ends)
         .collect();
-    let mut parts: Vec<Span> = Vec::new();
+    let mut parts = Vec::new();
     for (start, end) in points.iter().zip(points.iter().skip(1)) {
         let (start, end) = (*start, *end);
         let inside = |span: &Span| span.start <= start && end <= span.end;
         let known = lists.iter().filter(|list| list.iter().any(inside)).count();
-        if known < count || !own.iter().any(inside) {
-            continue;
-        }
-        match parts.last_mut() {
-            // Adjacent ranges are joined in `own` too.
-            Some(last) if last.end == start => last.end = end,
-            Some(_) | None => parts.push(Span { start, end }),
+        if known >= count && own.iter().any(inside) {
+            parts.push(Span { start, end });
         }
     }
-    parts
+    // Adjacent ranges are joined in `own` too.
+    Span::coalesce(parts)
 }
 
 #[cfg(test)]

@@ -390,7 +390,6 @@ impl Allocator {
         let shortages = self.shortages(now);
         self.space_requests.set_shortages(&shortages, now);
         let mut claims: BTreeMap<PeerName, Vec<Addr>> = BTreeMap::new();
-        let mut messages = Vec::new();
         let mut space_requests = std::mem::take(&mut self.space_requests);
         for (shortage, request) in space_requests.due(now) {
             match shortage {
@@ -404,18 +403,13 @@ impl Allocator {
                 Shortage::Space(subnet) => {
                     request.to = self.donor(subnet, request);
                     match request.to {
-                        Some(donor) => {
-                            messages.push((donor, Message::Space { ring: id, subnet }));
-                        }
+                        Some(donor) => self.send(donor, &Message::Space { ring: id, subnet }),
                         None => request.start_over(now),
                     }
                 }
             }
         }
         self.space_requests = space_requests;
-        for (to, message) in messages {
-            self.send(to, &message);
-        }
         for (owner, addrs) in claims {
             for addrs in addrs.chunks(MAX_ADDRS) {
                 let addrs = addrs.to_vec();

@@ -9,7 +9,7 @@ use crate::addr::{Cidr, Unfit};
 use crate::event::{Config, Event, Init};
 use crate::holdings::{Hold, Holding};
 use crate::quarantine::Quarantines;
-use crate::ring::SavedRing;
+use crate::ring::{Ring, SavedRing};
 use crate::rules::Rule;
 use crate::state::{Allocation, LoadError, Saved};
 
@@ -33,7 +33,7 @@ impl Allocator {
             pool: self.config.pool,
             ring: self.ring.as_ref().map(SavedRing::from_ring),
             allocations: allocations.collect(),
-            acceptor: self.election.acceptor().clone(),
+            acceptor: self.election.acceptor.clone(),
             votes: self.takeover.votes().clone(),
             quarantines: self.space.quarantines.saved(self.clock.last()),
         }
@@ -59,7 +59,7 @@ impl Allocator {
         }
         self.space.quarantines = Quarantines::load(saved.quarantines, self.clock.uptime(now));
         if let Some(ring) = saved.ring {
-            let ring = ring.into_ring(pool)?;
+            let ring = Ring::from_parts(pool, ring)?;
             self.digest = ring.digest();
             self.ring = Some(ring);
             self.review_electorate(now);

@@ -93,8 +93,7 @@ impl Allocator {
 
     pub(crate) fn is_needed(&self) -> bool {
         let soon = !self.returning.is_empty() || self.space.quarantines.next().is_some();
-        let at_once = self.retiring.ordered || self.retiring.gone.is_some();
-        self.is_in_use() || soon && !at_once
+        self.is_in_use() || soon && !self.is_going()
     }
 
     fn is_in_use(&self) -> bool {
@@ -160,11 +159,7 @@ impl Allocator {
             _ if self.ring.is_none() => UNUSED_SHORT,
             _ => UNUSED,
         };
-        Some(
-            retiring
-                .again
-                .map_or(since + wait, |again| again.max(since + wait)),
-        )
+        Some(since + wait).max(retiring.again)
     }
 
     /// Answers a question for our ring if it is one of the above; whether it was answered. A peer that needs

@@ -259,14 +259,11 @@ impl Allocator {
         let now = self.clock.read_at();
         let us = self.config.us;
         let electors = self.ring.as_ref().map(|ring| ring.electorate().electors());
-        let electors = electors.into_iter().flatten().map(|peer| {
-            let lease_answer = self.lease_answer(peer, now);
-            Elector {
-                peer,
-                reachable: peer == us || self.is_live(peer),
-                acked: lease_answer.and_then(|lease_answer| lease_answer.age),
-                refuses: lease_answer.is_some_and(|lease_answer| lease_answer.refused),
-            }
+        let electors = electors.into_iter().flatten().map(|peer| Elector {
+            peer,
+            reachable: peer == us || self.is_live(peer),
+            acked: self.acked_age(peer, now),
+            refuses: self.is_refused_by(peer),
         });
         electors.collect()
     }
@@ -282,14 +279,11 @@ impl Allocator {
             return Vec::new();
         }
         let quorum = self.electors_here(&electors) >= self.votes_needed(&electors);
-        let missing = self.missing(ring).into_iter().map(|peer| {
-            let silent = self.silence(peer, now);
-            PendingTakeover {
-                peer,
-                silent,
-                left: self.config.times.takeover.saturating_sub(silent),
-                quorum,
-            }
+        let missing = self.missing(ring).into_iter().map(|peer| PendingTakeover {
+            peer,
+            silent: self.silence(peer, now),
+            left: self.until_takeover(peer, now),
+            quorum,
         });
         missing.collect()
     }

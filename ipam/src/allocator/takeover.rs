@@ -354,22 +354,14 @@ impl Allocator {
         }
         // A peer that was taken over may be within reach. It claims what its containers hold first.
         self.await_settling_of(&ring, now);
-        self.set_ring(ring, now);
-        for peer in self.live() {
-            self.send_ring(peer, 0);
-        }
+        self.publish_ring(ring, now);
     }
 }
 
 /// What these peers own, adjacent ranges joined; as much as one decision takes.
 fn ranges_of(ring: &Ring, peers: &BTreeSet<PeerName>) -> Vec<(Addr, Addr)> {
-    let mut spans: Vec<Span> = Vec::new();
-    for (span, _) in ring.ranges().filter(|(_, e)| peers.contains(&e.owner)) {
-        match spans.last_mut() {
-            Some(last) if last.end == span.start => last.end = span.end,
-            Some(_) | None => spans.push(span),
-        }
-    }
+    let owned = ring.ranges().filter(|(_, e)| peers.contains(&e.owner));
+    let mut spans = Span::coalesce(owned.map(|(span, _)| span));
     spans.truncate(MAX_SPANS);
     spans.into_iter().filter_map(Span::ends).collect()
 }

@@ -85,8 +85,7 @@ impl fmt::Display for WaitsFor {
                     )?;
                 }
                 if !from.is_empty() {
-                    f.write_str("; not agreed so far: ")?;
-                    write_peers(f, from)?;
+                    write!(f, "; not agreed so far: {}", listed(from))?;
                 }
                 Ok(())
             }
@@ -94,8 +93,7 @@ impl fmt::Display for WaitsFor {
                 "waiting for a peer that may divide the pool: an observer never does, and nobody else is within reach",
             ),
             Self::Others { from } => {
-                f.write_str("waiting for the pool to be divided, which was asked of ")?;
-                write_peers(f, from)
+                write!(f, "waiting for the pool to be divided, which was asked of {}", listed(from))
             }
             Self::Settling => f.write_str("waiting for addresses to settle after two rings met"),
             Self::Space {
@@ -105,11 +103,9 @@ impl fmt::Display for WaitsFor {
                 ring_full,
                 no_lease,
             } => {
-                write!(f, "waiting for {subnet} space from ")?;
-                write_peers(f, from)?;
+                write!(f, "waiting for {subnet} space from {}", listed(from))?;
                 if !unreachable.is_empty() {
-                    f.write_str("; unreachable: ")?;
-                    write_peers(f, unreachable)?;
+                    write!(f, "; unreachable: {}", listed(unreachable))?;
                 }
                 if *ring_full {
                     f.write_str("; the ring is cut into as many ranges as it may have")?;
@@ -129,12 +125,10 @@ impl fmt::Display for WaitsFor {
                     "waiting for {lacking} more of the electors to acknowledge what this peer owns"
                 )?;
                 if !from.is_empty() {
-                    f.write_str(": asked ")?;
-                    write_peers(f, from)?;
+                    write!(f, ": asked {}", listed(from))?;
                 }
                 if !unreachable.is_empty() {
-                    f.write_str("; unreachable: ")?;
-                    write_peers(f, unreachable)?;
+                    write!(f, "; unreachable: {}", listed(unreachable))?;
                 }
                 Ok(())
             }
@@ -164,8 +158,7 @@ impl Allocator {
             AddressRequest::Prime => false,
             AddressRequest::Allocate { subnet, .. } => {
                 let own = ring.owned_by(self.config.us);
-                own.iter()
-                    .any(|s| !s.intersect(Span::hosts(*subnet)).is_empty())
+                own.iter().any(|s| s.overlaps(Span::hosts(*subnet)))
             }
             AddressRequest::Claim { addr, .. } => ring.owner_of(*addr) == Some(self.config.us),
         };
@@ -224,7 +217,7 @@ impl Allocator {
             return WaitsFor::Others { from };
         }
         let agreed = self.election.proposer.agreed();
-        let voters = live.difference(self.election.abstained());
+        let voters = live.difference(&self.election.abstained);
         WaitsFor::Bootstrap {
             quorum: self.quorum(),
             known: 1 + voters.clone().count(),
@@ -238,7 +231,7 @@ impl Allocator {
     fn waits_for_space(&self, ring: &Ring, subnet: Cidr, request: &SpaceRequest) -> WaitsFor {
         let overlaps = ring
             .ranges()
-            .filter(|(span, _)| !span.intersect(Span::hosts(subnet)).is_empty());
+            .filter(|(span, _)| span.overlaps(Span::hosts(subnet)));
         let owners: BTreeSet<_> = overlaps.map(|(_, entry)| entry.owner).collect();
         let others = owners.into_iter().filter(|peer| *peer != self.config.us);
         let (live, unreachable): (Vec<_>, Vec<_>) = others.partition(|peer| self.is_live(*peer));
@@ -252,15 +245,12 @@ impl Allocator {
     }
 }
 
-fn write_peers(f: &mut fmt::Formatter<'_>, peers: &[PeerName]) -> fmt::Result {
+fn listed(peers: &[PeerName]) -> String {
     if peers.is_empty() {
-        return f.write_str("nobody: no owner can be reached");
+        return "nobody: no owner can be reached".to_owned();
     }
-    for (n, peer) in peers.iter().enumerate() {
-        let comma = if n == 0 { "" } else { ", " };
-        write!(f, "{comma}{peer}")?;
-    }
-    Ok(())
+    let names: Vec<_> = peers.iter().map(PeerName::to_string).collect();
+    names.join(", ")
 }
 
 #[cfg(test)]

@@ -83,21 +83,16 @@ impl Electorate {
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
-        match self.decisions.cmp(&other.decisions) {
+        // After the same decisions the electors are equal by consensus. Taking the minimum keeps the merge
+        // commutative if a faulty peer differs.
+        let by_decisions = self.decisions.cmp(&other.decisions);
+        match by_decisions.then_with(|| other.electors.cmp(&self.electors)) {
             Ordering::Less => self.clone_from(other),
             Ordering::Greater => {}
             Ordering::Equal => {
-                // They are equal by consensus. The minimum keeps the merge commutative if a faulty peer
-                // differs.
-                match self.electors.cmp(&other.electors) {
-                    Ordering::Less => {}
-                    Ordering::Greater => self.clone_from(other),
-                    Ordering::Equal => {
-                        for (peer, by) in &other.removed {
-                            let ours = self.removed.entry(*peer).or_insert(*by);
-                            *ours = (*ours).min(*by);
-                        }
-                    }
+                for (peer, by) in &other.removed {
+                    let ours = self.removed.entry(*peer).or_insert(*by);
+                    *ours = (*ours).min(*by);
                 }
             }
         }

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
 
-use super::{Claim, Entry, Ring, RingError, RingId};
-use crate::addr::{Addr, Cidr};
+use super::{Claim, Entry, Ring, RingId};
+use crate::addr::Addr;
 
 /// A ring as plain lists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,18 +43,10 @@ impl SavedRing {
             founders: ring.founders().to_vec(),
             decisions: electorate.decisions(),
             electors: electorate.named().iter().copied().collect(),
-            removed: electorate
-                .removed()
-                .iter()
-                .map(|(p, by)| (*p, *by))
-                .collect(),
+            removed: electorate.removed().clone().into_iter().collect(),
             epochs: epochs.collect(),
             entries: entries.map(|(token, entry)| (*token, *entry)).collect(),
             claims: claims.map(|((a, p), claim)| (*a, *p, *claim)).collect(),
         }
-    }
-
-    pub(crate) fn into_ring(self, pool: Cidr) -> Result<Ring, RingError> {
-        Ring::from_parts(pool, self)
     }
 }

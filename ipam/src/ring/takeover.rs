@@ -69,7 +69,7 @@ impl Ring {
 
     /// The owners of any part of these ranges.
     pub(crate) fn owners_within(&self, spans: &[Span]) -> BTreeSet<PeerName> {
-        let inside = |other: Span| spans.iter().any(|span| !span.intersect(other).is_empty());
+        let inside = |other: Span| spans.iter().any(|span| span.overlaps(other));
         let ranges = self.ranges().filter(|(span, _)| inside(*span));
         ranges.map(|(_, entry)| entry.owner).collect()
     }
@@ -79,9 +79,7 @@ impl Ring {
         let known = before.electorate.decisions();
         let decided = self.ranges().filter(|(_, entry)| entry.decision > known);
         let decided: Vec<_> = decided.map(|(span, _)| span).collect();
-        let old = before.ranges();
-        let taken = old.filter(|(span, _)| decided.iter().any(|r| !r.intersect(*span).is_empty()));
-        taken.map(|(_, entry)| entry.owner).collect()
+        before.owners_within(&decided)
     }
 
     /// Drops entries that are older than the epoch of their range.

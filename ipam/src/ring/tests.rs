@@ -71,7 +71,7 @@ fn any_ring() -> impl Strategy<Value = Ring> {
             let ranges: Vec<_> = ring.ranges().map(|(range, _)| range).collect();
             let taken: Vec<_> = ranges
                 .into_iter()
-                .filter(|range| !range.intersect(wanted).is_empty())
+                .filter(|range| range.overlaps(wanted))
                 .collect();
             ring.enact(
                 number,

@@ -677,7 +677,8 @@ impl Cluster {
                 ring: Some(ring), ..
             } => {
                 let saved = disk.and_then(|saved| saved.ring.clone()).unwrap();
-                let saved = saved.into_ring(self.peers[n].config.pool).unwrap();
+                let saved =
+                    crate::ring::Ring::from_parts(self.peers[n].config.pool, saved).unwrap();
                 // The disk may have more by then, but not less.
                 assert!(saved.id() <= ring.id());
                 if saved.id() == ring.id() {

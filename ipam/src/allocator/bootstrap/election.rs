@@ -32,9 +32,10 @@ pub(crate) type Outbox = Vec<(PeerName, Message)>;
 /// Our part in the consensus.
 #[derive(Debug, Clone)]
 pub(crate) struct Election {
-    acceptor: Acceptor<Decree>,
+    pub(crate) acceptor: Acceptor<Decree>,
     pub(crate) proposer: Proposer<Decree>,
-    abstained: BTreeSet<PeerName>,
+    /// The peers that told us they do not vote.
+    pub(crate) abstained: BTreeSet<PeerName>,
 }
 
 impl Election {
@@ -44,19 +45,6 @@ impl Election {
             acceptor,
             abstained: BTreeSet::new(),
         }
-    }
-
-    pub(crate) const fn acceptor(&self) -> &Acceptor<Decree> {
-        &self.acceptor
-    }
-
-    /// The peers that told us they do not vote.
-    pub(crate) const fn abstained(&self) -> &BTreeSet<PeerName> {
-        &self.abstained
-    }
-
-    pub(crate) fn handle_abstain(&mut self, from: PeerName) {
-        self.abstained.insert(from);
     }
 
     /// Starts the next attempt if it is due, or goes on with the current one. Returns the decree if one is
@@ -127,9 +115,8 @@ impl Election {
             now,
         )?;
         let decree = accepted_before(promises).cloned().unwrap_or_else(|| {
-            let bits = u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64());
+            let bits = Digest(random_bits(rng));
             let founders = promises.keys().copied().collect();
-            let bits = Digest(bits);
             Decree { bits, founders }
         });
         let ours = self.acceptor.accept(ballot, &decree).is_ok();
@@ -142,6 +129,11 @@ impl Election {
         let chosen = |accepted: &BTreeSet<PeerName>| accepted.len() >= participants.quorum;
         self.proposer.chosen(chosen).cloned()
     }
+}
+
+/// The bits of a new ring's id.
+pub(super) fn random_bits(rng: &mut impl Rng) -> u128 {
+    u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64())
 }
 
 #[cfg(test)]
@@ -195,7 +187,7 @@ mod tests {
             self.now += Duration::from_millis(100);
             let n = usize::try_from(self.draw(PEERS.into())).unwrap();
             if self.draw(10) == 0 {
-                self.peers[n] = Election::new(self.peers[n].acceptor().clone());
+                self.peers[n] = Election::new(self.peers[n].acceptor.clone());
             }
             self.advance(n);
             for _ in 0..self.draw(12) {

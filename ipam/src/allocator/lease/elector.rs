@@ -61,16 +61,13 @@ impl Allocator {
         };
         let (id, electors) = (ring.id(), ring.electorate().electors());
         let next_decision = ring.electorate().next_decision();
-        let other_ring = self.renewals.of.as_ref().is_none_or(|(of, _)| *of != id);
+        let before = self.renewals.of.as_ref();
+        let other_ring = before.is_none_or(|(of, _)| *of != id);
+        let changed = before.is_none_or(|(_, known)| *known != electors);
         if other_ring {
             self.renewals.by_peer.clear();
             self.lease.clear();
         }
-        let changed = self
-            .renewals
-            .of
-            .as_ref()
-            .is_none_or(|(_, e)| *e != electors);
         if (other_ring || changed) && self.config.rules.keep(Rule::Recount) {
             self.renewals.since = self.clock.uptime(now);
         }
@@ -89,6 +86,12 @@ impl Allocator {
         self.clock.uptime(now).saturating_sub(last)
     }
 
+    /// How much longer a peer must be silent before its space may be taken over.
+    pub(crate) fn until_takeover(&self, peer: PeerName, now: Instant) -> Duration {
+        let silence = self.silence(peer, now);
+        self.config.times.takeover.saturating_sub(silence)
+    }
+
     /// A peer renews its lease.
     pub(crate) fn handle_renewal(
         &mut self,
@@ -97,7 +100,7 @@ impl Allocator {
         renewal: RenewLease,
         now: Instant,
     ) {
-        let Some(ring) = self.ring.as_ref().filter(|ring| ring.id() == id) else {
+        let Some(ring) = self.ring_with(id) else {
             return self.send_ring(from, 0);
         };
         if renewal.digest != ring.digest_of_part(from) {
@@ -213,15 +216,10 @@ impl Allocator {
     /// When the next peer out of reach will have been silent for long enough to be taken over.
     pub(crate) fn next_silence(&self, ring: &Ring, now: Instant) -> Option<Instant> {
         let missing = self.missing(ring).into_iter();
-        let left = missing
-            .map(|peer| {
-                self.config
-                    .times
-                    .takeover
-                    .saturating_sub(self.silence(peer, now))
-            })
-            .filter(|left| !left.is_zero());
-        left.min().map(|left| now + left)
+        let left = missing.map(|peer| self.until_takeover(peer, now));
+        left.filter(|left| !left.is_zero())
+            .min()
+            .map(|left| now + left)
     }
 
     /// Owners and electors out of reach.

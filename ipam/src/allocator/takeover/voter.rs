@@ -24,13 +24,8 @@ impl Allocator {
         if !again && !self.may_vote_for(decision, now) {
             return false;
         }
-        if self
-            .takeover
-            .votes
-            .acceptor
-            .accept(ballot, decision)
-            .is_err()
-        {
+        let acceptor = &mut self.takeover.votes.acceptor;
+        if acceptor.accept(ballot, decision).is_err() {
             return false;
         }
         self.dirty();
@@ -62,23 +57,19 @@ impl Allocator {
     /// leases on its ranges, and vote for it once they have expired.
     fn opposing(&mut self, decision: &Decision, now: Instant) -> Duration {
         let uptime = self.clock.uptime(now);
-        let opposed = self
-            .renewals
-            .opposed
-            .take()
-            .filter(|o| o.decision == *decision);
-        let opposed = opposed.unwrap_or_else(|| Opposed {
+        let opposed = &mut self.renewals.opposed;
+        opposed.take_if(|opposed| opposed.decision != *decision);
+        let opposed = opposed.get_or_insert_with(|| Opposed {
             decision: decision.clone(),
             since: uptime,
         });
-        let since = self.renewals.opposed.insert(opposed).since;
-        uptime.saturating_sub(since)
+        uptime.saturating_sub(opposed.since)
     }
 
     /// Whether the proposer and we are at the same decision, and we are an elector. If one of us is behind, it
     /// gets the ring of the other.
     pub(super) fn in_step(&mut self, from: PeerName, id: RingId, number: u32) -> bool {
-        let Some(ring) = self.ring.as_ref().filter(|ring| ring.id() == id) else {
+        let Some(ring) = self.ring_with(id) else {
             self.send_ring(from, 0);
             return false;
         };
@@ -149,12 +140,8 @@ impl Allocator {
                 used: used.take(MAX_ADDRS).collect(),
             };
             self.send(from, &Message::Elector { ring, message });
-        } else if let Some(promised) = self
-            .takeover
-            .votes
-            .acceptor
-            .promised
-            .filter(|p| *p > ballot)
+        } else if let Some(promised) = self.takeover.votes.acceptor.promised
+            && promised > ballot
         {
             let message = ElectorMessage::Outbid {
                 number,
