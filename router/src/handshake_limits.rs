@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use weft_wire::masked;
+
 /// Unfinished inbound connections in all.
 const MAX_UNFINISHED: usize = 64;
 /// Of these, from one address.
@@ -192,10 +194,7 @@ pub(crate) fn is_same(one: IpAddr, other: IpAddr) -> bool {
 
 /// An IPv6 host has a whole /64 to choose its address from, so that is what counts as one.
 fn key(ip: IpAddr) -> IpAddr {
-    match ip.to_canonical() {
-        IpAddr::V4(ip) => ip.into(),
-        IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() & !u128::from(u64::MAX)).into()),
-    }
+    masked(ip.to_canonical(), 64)
 }
 
 #[cfg(test)]

@@ -82,10 +82,8 @@ impl Keys {
 
     /// Old keys that are to be forgotten.
     pub(crate) fn retire(&mut self, now: Instant) -> Vec<ReceiverIndex> {
-        let (due, kept) = self.retiring.iter().partition(|(_, at)| now >= *at);
-        self.retiring = kept;
-        let due: Vec<(ReceiverIndex, Instant)> = due;
-        due.into_iter().map(|(receiver, _)| receiver).collect()
+        let due = self.retiring.extract_if(.., |(_, at)| now >= *at);
+        due.map(|(receiver, _)| receiver).collect()
     }
 
     /// When [`Self::is_due`] or [`Self::retire`] has something.

@@ -342,13 +342,10 @@ impl Channel {
     }
 
     fn read_refusal(&self, body: &[u8]) -> Result<Step, ChannelError> {
-        if matches!(
-            self.stage,
-            Stage::Sealed {
-                confirmed: true,
-                ..
-            }
-        ) {
+        if let Stage::Sealed {
+            confirmed: true, ..
+        } = self.stage
+        {
             return Err(ChannelError::NotDue("a refusal in clear"));
         }
         let mut reader = Reader::new(body);
@@ -387,10 +384,7 @@ impl Channel {
                 }
                 Ok(Some(message))
             }
-            value => Err(ChannelError::Message(Malformed::Unknown {
-                what: "piece flag",
-                value: value.into(),
-            })),
+            value => Err(Malformed::unknown("piece flag", value).into()),
         }
     }
 }

@@ -275,17 +275,12 @@ impl Discovery {
     }
 
     fn candidate(&self, peer: PeerName, known: &Known, relayed: bool) -> Option<Candidate> {
-        if relayed {
-            let address = *self.seen_at(peer).first()?;
-            return Some(Candidate {
-                peer,
-                address,
-                relayed,
-            });
-        }
-        let usable = || known.addresses.iter().filter(|a| !self.ours.contains(a));
-        let count = usable().count();
-        let address = usable().nth(known.next.checked_rem(count)?).copied()?;
+        let address = if relayed {
+            *self.seen_at(peer).first()?
+        } else {
+            let usable = || known.addresses.iter().filter(|a| !self.ours.contains(a));
+            *usable().nth(known.next.checked_rem(usable().count())?)?
+        };
         Some(Candidate {
             peer,
             address,

@@ -189,28 +189,20 @@ impl Targets {
 
     /// How each fares, by target.
     pub(crate) fn statuses(&self) -> Vec<TargetStatus> {
-        self.entries
-            .iter()
-            .map(|(target, entry)| entry.status(target))
-            .collect()
+        let status = |(target, entry): (&Target, &Entry)| TargetStatus {
+            target: target.clone(),
+            state: entry.dial.state(),
+            peer: entry.peer,
+            last_error: entry.dial.error().map(str::to_owned),
+            retry_at: entry.dial.due_at(),
+        };
+        self.entries.iter().map(status).collect()
     }
 
     fn of(&mut self, peer: PeerName) -> impl Iterator<Item = &mut Entry> {
         self.entries
             .values_mut()
             .filter(move |entry| entry.peer == Some(peer))
-    }
-}
-
-impl Entry {
-    fn status(&self, target: &Target) -> TargetStatus {
-        TargetStatus {
-            target: target.clone(),
-            state: self.dial.state(),
-            peer: self.peer,
-            last_error: self.dial.error().map(str::to_owned),
-            retry_at: self.dial.due_at(),
-        }
     }
 }
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use weft_wire::resolution::{Answer, Question};
 use weft_wire::{Frame, MacAddr, Network, PeerName};
 
-use crate::macs::table::{Location, take_one};
+use crate::macs::table::{Location, count_of, take_one};
 use crate::macs::view::View;
 
 /// Where an address is: the MAC, and the place it is in.
@@ -53,7 +53,7 @@ impl Bindings {
         self.unbind(network, mac, location);
         let mut taken = BTreeSet::new();
         for addr in addresses.iter().filter(|addr| is_of_one_host(**addr)) {
-            let crowded = self.count_at(location) >= MAX_ADDRESSES_PER_LOCATION;
+            let crowded = count_of(&self.count, location) >= MAX_ADDRESSES_PER_LOCATION;
             if crowded || self.len() >= MAX_ADDRESSES || !taken.insert(*addr) {
                 continue;
             }
@@ -131,10 +131,6 @@ impl Bindings {
         self.holders.len()
     }
 
-    fn count_at(&self, location: Location) -> usize {
-        self.count.get(&location).copied().unwrap_or(0)
-    }
-
     /// Has the view of an address follow the table.
     fn refresh(&mut self, key: Key) {
         let mut holders = self.holders.get(&key).into_iter().flatten();
@@ -203,11 +199,8 @@ pub fn answer(
         return None;
     }
     let question = Question::parse(frame)?;
-    let not_ours_to_say = |addr| match addr {
-        addr if view.conflicts.binary_search(&addr).is_ok() => true,
-        IpAddr::V4(addr) => addr == view.dns,
-        IpAddr::V6(_) => false,
-    };
+    let not_ours_to_say =
+        |addr: IpAddr| addr == view.dns || view.conflicts.binary_search(&addr).is_ok();
     if not_ours_to_say(question.asker()) || not_ours_to_say(question.target()) {
         return None;
     }
@@ -219,10 +212,7 @@ pub fn answer(
 
 /// Whether one host can have this address on a network.
 fn is_of_one_host(addr: IpAddr) -> bool {
-    let broadcast = match addr {
-        IpAddr::V4(addr) => addr.is_broadcast(),
-        IpAddr::V6(_) => false,
-    };
+    let broadcast = matches!(addr, IpAddr::V4(addr) if addr.is_broadcast());
     !(broadcast || addr.is_multicast() || addr.is_unspecified() || addr.is_loopback())
 }
 

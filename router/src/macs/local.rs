@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 use weft_wire::{MacAddr, Network};
 
-use crate::macs::table::{Kind, Location, take_one};
+use crate::macs::table::{Kind, Location, count_of, take_one};
 
 /// How long a learned MAC waits before it is published.
 pub const PUBLISH_DELAY: Duration = Duration::from_secs(2);
@@ -209,7 +209,7 @@ impl LocalMacs {
     }
 
     fn has_room(&self, port: Port) -> bool {
-        let here = self.published_at.get(&port).copied().unwrap_or(0);
+        let here = count_of(&self.published_at, port);
         let all: usize = self.published_at.values().sum();
         here < MAX_LEARNED_PER_PORT && all < MAX_LEARNED
     }

@@ -154,7 +154,7 @@ impl MacTable {
         {
             return Learned::Kept { at };
         }
-        let crowded = claim.is_none() && self.count_at(location) >= MAX_MACS_PER_LOCATION;
+        let crowded = claim.is_none() && count_of(&self.count, location) >= MAX_MACS_PER_LOCATION;
         if crowded || before.is_none() && self.len() >= MAX_MACS {
             return Learned::Full;
         }
@@ -178,7 +178,8 @@ impl MacTable {
         let key = (network, mac);
         let before = self.lookup(network, mac);
         let known = self.claim_of(key, location);
-        let crowded = known.is_none() && self.claimed_at(location) >= MAX_CLAIMS_PER_LOCATION;
+        let crowded =
+            known.is_none() && count_of(&self.claimed, location) >= MAX_CLAIMS_PER_LOCATION;
         if crowded || before.is_none() && self.len() >= MAX_MACS {
             return Learned::Full;
         }
@@ -303,14 +304,6 @@ impl MacTable {
         self.places.len()
     }
 
-    fn count_at(&self, location: Location) -> usize {
-        self.count.get(&location).copied().unwrap_or(0)
-    }
-
-    fn claimed_at(&self, location: Location) -> usize {
-        self.claimed.get(&location).copied().unwrap_or(0)
-    }
-
     fn claim_of(&self, key: Key, location: Location) -> Option<Kind> {
         self.claims.get(&key)?.get(&location).copied()
     }
@@ -430,6 +423,11 @@ pub(super) fn take_one<K: Ord>(counts: &mut BTreeMap<K, usize>, of: K) {
             counts.remove(&of);
         }
     }
+}
+
+/// The count of a key, which is zero if it is absent.
+pub(super) fn count_of<K: Ord>(counts: &BTreeMap<K, usize>, of: K) -> usize {
+    counts.get(&of).copied().unwrap_or(0)
 }
 
 /// The MAC table as it was at one moment, shared by the threads that forward frames.

@@ -10,13 +10,14 @@
 //!
 //! Whatever is not `Up` in time is closed.
 
+use std::cmp::min_by_key;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use weft_wire::control::{Control, Hello, Suite};
+use weft_wire::control::{Hello, Suite};
 use weft_wire::{Nickname, PeerName};
 
-use crate::control::{CannotSend, Channel, ChannelError, Side};
+use crate::control::{Channel, ChannelError, Side};
 use crate::dialling::discovery::Candidate;
 use crate::keys::Keys;
 use crate::neighbours::relayed::{Allowance, MESSAGES, RELAYED};
@@ -198,8 +199,9 @@ impl Link {
             .map(|hello| (hello.name, hello.nickname.clone()))
     }
 
-    pub(crate) fn send(&mut self, message: &Control) -> Result<(), CannotSend> {
-        self.channel.send(message)
+    /// The peer's name, once it has said hello.
+    pub(crate) fn name(&self) -> Option<PeerName> {
+        Some(self.hello.as_ref()?.name)
     }
 
     /// Where the peer should take datagrams, as long as none came from it: at the port it says it
@@ -230,10 +232,8 @@ impl Link {
             Stage::Standby { deadline, .. } => (*deadline, "standby"),
             Stage::Up(up) => {
                 let silence = (self.silent_at(), "control silence");
-                up.timeouts().into_iter().fold(
-                    silence,
-                    |first, next| if next.0 < first.0 { next } else { first },
-                )
+                let timeouts = up.timeouts().into_iter();
+                timeouts.fold(silence, |a, b| min_by_key(a, b, |(at, _)| *at))
             }
         }
     }

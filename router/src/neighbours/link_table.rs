@@ -9,8 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use weft_wire::PeerName;
+
 use crate::ConnId;
-use crate::neighbours::link::Link;
+use crate::neighbours::link::{Link, Up};
 
 /// Connections by number.
 #[derive(Debug, Default)]
@@ -44,6 +46,21 @@ impl LinkTable {
             self.touched.push(*conn);
         }
         Some(&mut held.link)
+    }
+
+    /// The state of a link that is up.
+    pub(crate) fn up(&self, conn: ConnId) -> Option<&Up> {
+        self.get(&conn)?.up()
+    }
+
+    pub(crate) fn up_mut(&mut self, conn: ConnId) -> Option<&mut Up> {
+        self.get_mut(&conn)?.up_mut()
+    }
+
+    /// Like [`Self::up_mut`], with the name of the peer.
+    pub(crate) fn peer_and_up(&mut self, conn: ConnId) -> Option<(PeerName, &mut Up)> {
+        let link = self.get_mut(&conn)?;
+        link.name().zip(link.up_mut())
     }
 
     pub(crate) fn insert(&mut self, conn: ConnId, link: Link) {

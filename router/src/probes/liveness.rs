@@ -158,7 +158,7 @@ impl Liveness {
 
     /// When the peer counts as dead if nothing more comes.
     pub(crate) fn dead_at(&self) -> Instant {
-        self.silent_since() + DEAD_TIMEOUT
+        self.replied_at.unwrap_or(self.started) + DEAD_TIMEOUT
     }
 
     /// No question was answered for too long.
@@ -205,10 +205,6 @@ impl Liveness {
     fn stamp(&self, now: Instant) -> u64 {
         let passed = now.saturating_duration_since(self.epoch).as_micros();
         u64::try_from(passed).unwrap_or(u64::MAX)
-    }
-
-    fn silent_since(&self) -> Instant {
-        self.replied_at.unwrap_or(self.started)
     }
 }
 

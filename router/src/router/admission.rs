@@ -57,12 +57,8 @@ impl Router {
 
     /// Decides about a connection; again when what it waited for is gone.
     pub(super) fn admit(&mut self, conn: ConnId, now: Instant) {
-        let Some(verdict) = self
-            .conns
-            .links
-            .get(&conn)
-            .and_then(|link| self.judge(conn, link))
-        else {
+        let link = self.conns.links.get(&conn);
+        let Some(verdict) = link.and_then(|link| self.judge(conn, link)) else {
             return;
         };
         match &verdict {
@@ -89,21 +85,18 @@ impl Router {
 
     /// The connection `conn` becomes its peer's in place of `old`, which is told to go.
     pub(super) fn replace(&mut self, old: ConnId, conn: ConnId, now: Instant) {
-        let up = self.conns.links.get(&old).and_then(Link::up);
+        let up = self.conns.links.up(old);
         let before = up.map(InheritedState::of).unwrap_or_default();
         // Not named as its peer's any more, so its end is not the peer's.
         self.conns.peers.retain(|_, held| *held != old);
         self.install(conn, before, now);
-        let refusal = Refusal::new(
-            RefusalReason::Duplicate,
-            "another connection between the two was kept",
-        );
-        self.end(old, End::Refuse(refusal), now);
+        let text = "another connection between the two was kept";
+        self.refuse(old, RefusalReason::Duplicate, text, now);
     }
 
     /// The peer of a connection has shown that it lives: that settles who else may be it.
     pub(super) fn sign_of_life(&mut self, held: ConnId, now: Instant) {
-        let up = self.conns.links.get_mut(&held).and_then(Link::up_mut);
+        let up = self.conns.links.up_mut(held);
         if !up.is_some_and(|up| std::mem::take(&mut up.challenged)) {
             return;
         }
@@ -118,9 +111,8 @@ impl Router {
                 continue;
             }
             if ours.1 == theirs.1 {
-                let refusal =
-                    Refusal::new(RefusalReason::Duplicate, "the connection there is works");
-                self.end(conn, End::Refuse(refusal), now);
+                let text = "the connection there is works";
+                self.refuse(conn, RefusalReason::Duplicate, text, now);
             } else if ours < theirs {
                 self.end(conn, End::Refuse(clone_of(there)), now);
             } else {
@@ -170,10 +162,8 @@ impl Router {
         match (relays.contains(conn), relays.contains(held)) {
             (true, false) => {
                 let text = "there is a connection that is not relayed";
-                return Some(Verdict::Refuse(Refusal::new(
-                    RefusalReason::Duplicate,
-                    text,
-                )));
+                let refusal = Refusal::new(RefusalReason::Duplicate, text);
+                return Some(Verdict::Refuse(refusal));
             }
             (false, true) => return Some(Verdict::Replace(held)),
             (true, true) | (false, false) => {}

@@ -9,14 +9,13 @@
 use std::time::{Duration, Instant};
 
 use weft_wire::PeerName;
-use weft_wire::control::{Refusal, RefusalReason};
+use weft_wire::control::RefusalReason;
 
 use crate::ConnId;
 use crate::dialling::backoff::spread;
 use crate::neighbours::link::{Link, Origin};
 
 use super::Router;
-use super::ending::End;
 
 /// Whether there is a free slot for a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,8 +133,7 @@ impl Router {
         let ours: Vec<_> = ours.map(|(_, conn)| *conn).take(MAX_DROPPED).collect();
         for conn in ours {
             let text = "it carries nothing, and peers are reached over others";
-            let refusal = Refusal::new(RefusalReason::Unneeded, text);
-            self.end(conn, End::Refuse(refusal), now);
+            self.refuse(conn, RefusalReason::Unneeded, text, now);
         }
     }
 
@@ -163,12 +161,8 @@ impl Router {
     }
 
     fn is_linked(&self, peer: PeerName) -> bool {
-        let direct = self.conns.direct(peer).is_some();
-        direct
-            && self
-                .mesh
-                .topology()
-                .linked_both_ways(self.config.name, peer)
+        let topology = self.mesh.topology();
+        self.conns.direct(peer).is_some() && topology.linked_both_ways(self.config.name, peer)
     }
 }
 

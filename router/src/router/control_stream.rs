@@ -103,22 +103,15 @@ impl Router {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
-        match link.send(message) {
+        match link.channel.send(message) {
             Ok(()) => self.transmit(conn, now),
-            Err(_) => self.end(
-                conn,
-                End::Closed("its sealing key is used up".to_owned()),
-                now,
-            ),
+            Err(_) => self.hang_up(conn, "its sealing key is used up", now),
         }
     }
 
     pub(super) fn transmit(&mut self, conn: ConnId, now: Instant) {
-        let bytes = self
-            .conns
-            .links
-            .get_mut(&conn)
-            .map(|link| link.channel.take_output());
+        let link = self.conns.links.get_mut(&conn);
+        let bytes = link.map(|link| link.channel.take_output());
         if let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) {
             self.write(conn, bytes, now);
         }

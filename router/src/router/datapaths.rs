@@ -11,7 +11,6 @@ use crate::fast_datapath::{Conditions, DatapathStatus, Effect, FastDatapath};
 use crate::{ConnId, Event, FastDatapathEvent};
 
 use super::Router;
-use super::ending::End;
 
 impl Router {
     /// Our kernel takes frames by VXLAN at this port, or why it cannot; as long as nothing was said
@@ -36,11 +35,7 @@ impl Router {
             link.up().is_some() && is_in(&before, ip) != is_in(&self.config.trusted, ip)
         });
         for conn in links.map(|(conn, _)| *conn).collect::<Vec<_>>() {
-            self.end(
-                conn,
-                End::Closed("made anew: another network is trusted".to_owned()),
-                now,
-            );
+            self.hang_up(conn, "made anew: another network is trusted", now);
         }
         self.finish(now);
     }

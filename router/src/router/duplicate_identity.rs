@@ -9,30 +9,20 @@ use std::time::{Duration, Instant};
 use weft_wire::control::{Refusal, RefusalReason};
 
 use super::Router;
-use super::ending::End;
 
 impl Router {
     /// Another live router with our name started before us: ends all connections and makes none for a minute.
     pub fn hold_off(&mut self, why: &str, now: Instant) {
         self.holds_off = Some((now + HOLD_OFF, why.to_owned()));
-        for conn in self.conns.dials.keys().copied().collect::<Vec<_>>() {
-            self.abandon(conn, now);
-        }
-        for conn in self.conns.links.keys().copied().collect::<Vec<_>>() {
-            self.end(conn, End::Refuse(refusal(why)), now);
-        }
+        self.refuse_all(RefusalReason::Clone, why, now);
         self.finish(now);
     }
 
     /// Why every connection is refused, while this router holds off.
     pub(super) fn holding_off(&self) -> Option<Refusal> {
         let (_, why) = self.holds_off.as_ref()?;
-        Some(refusal(why))
+        Some(Refusal::new(RefusalReason::Clone, why))
     }
-}
-
-fn refusal(why: &str) -> Refusal {
-    Refusal::new(RefusalReason::Clone, why)
 }
 
 /// How long to hold off: by then the other router may be gone or renamed.

@@ -90,6 +90,26 @@ impl Router {
         }
     }
 
+    /// Ends a connection and tells the other end why.
+    pub(super) fn refuse(&mut self, conn: ConnId, reason: RefusalReason, text: &str, now: Instant) {
+        self.end(conn, End::Refuse(Refusal::new(reason, text)), now);
+    }
+
+    /// Ends a connection without a word to the other end.
+    pub(super) fn hang_up(&mut self, conn: ConnId, why: &str, now: Instant) {
+        self.end(conn, End::Closed(why.to_owned()), now);
+    }
+
+    /// Abandons every dial and refuses every connection.
+    pub(super) fn refuse_all(&mut self, reason: RefusalReason, text: &str, now: Instant) {
+        for conn in self.conns.dials.keys().copied().collect::<Vec<_>>() {
+            self.abandon(conn, now);
+        }
+        for conn in self.conns.links.keys().copied().collect::<Vec<_>>() {
+            self.refuse(conn, reason, text, now);
+        }
+    }
+
     /// For the log and the counters.
     pub(super) fn note_refusal(&mut self, remote: SocketAddr, refusal: Refusal, by_peer: bool) {
         let Refusal { reason, text } = refusal;
@@ -124,7 +144,7 @@ impl Router {
         let conn = self.conns.links.iter().find(|(_, link)| is_theirs(link));
         let conn = conn.map(|(conn, _)| *conn);
         if let Some(conn) = conn {
-            self.end(conn, End::Closed("it made room for others".to_owned()), now);
+            self.hang_up(conn, "it made room for others", now);
         }
     }
 
@@ -184,9 +204,8 @@ impl Router {
         if let Stage::Up(up) = &link.stage {
             self.events.push_back(Event::Uninstall { conn });
             self.links_changed = true;
-            if let Some((peer, _)) = link
-                .peer()
-                .filter(|(peer, _)| self.conns.peers.get(peer) == Some(&conn))
+            if let Some(peer) = link.name()
+                && self.conns.peers.get(&peer) == Some(&conn)
             {
                 self.conns.peers.remove(&peer);
                 match self.successor(conn, link) {
@@ -211,14 +230,11 @@ impl Router {
     fn successor(&self, conn: ConnId, link: &Link) -> Option<ConnId> {
         let uid = link.hello.as_ref()?.uid;
         let same_run = |successor: &ConnId| {
-            let successor = self.conns.links.get(successor);
-            successor.is_some_and(|successor| {
-                !successor.is_held()
-                    && successor
-                        .hello
-                        .as_ref()
-                        .is_some_and(|hello| hello.uid == uid)
-            })
+            let link = self.conns.links.get(successor);
+            let hello = link
+                .filter(|link| !link.is_held())
+                .and_then(|link| link.hello.as_ref());
+            hello.is_some_and(|hello| hello.uid == uid)
         };
         self.waiting_for(conn).into_iter().find(same_run)
     }
@@ -249,12 +265,7 @@ impl Router {
         // By its key: it may not have said its name.
         let key = link.key.filter(|_| duplicate)?;
         let mut peers = self.conns.peers.iter();
-        let same = |conn| {
-            self.conns
-                .links
-                .get(conn)
-                .is_some_and(|link| link.key == Some(key))
-        };
+        let same = |conn| self.conns.links.get(conn).and_then(|link| link.key) == Some(key);
         peers.find(|(_, conn)| same(conn)).map(|(peer, _)| *peer)
     }
 }

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use weft_wire::PeerName;
-use weft_wire::control::{Control, Refusal, RefusalReason, SessionKey};
+use weft_wire::control::{Control, RefusalReason, SessionKey};
 use weft_wire::message::Heartbeat;
 
 use crate::neighbours::link::{HELLO_TIMEOUT, KEEPALIVE_TIMEOUT, Link, Stage};
@@ -30,11 +30,7 @@ impl Router {
         if let Some(over) = over {
             self.replace(over, conn, now);
         }
-        let link = self.conns.links.get_mut(&conn);
-        let Some((peer, _)) = link.as_ref().and_then(|link| link.peer()) else {
-            return;
-        };
-        let Some(up) = link.and_then(Link::up_mut) else {
+        let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
             return;
         };
         match message {
@@ -74,12 +70,12 @@ impl Router {
                 .filter_map(Link::up)
                 .any(|up| up.keys.holds(receiver))
         };
-        let peer = link.peer();
+        let peer = link.name();
         let key = link
             .up_mut()
             .map(|up| up.keys.offer(taken, &mut self.rng, now));
         self.conns.links.insert(conn, link);
-        if let (Some((peer, _)), Some(key)) = (peer, key) {
+        if let (Some(peer), Some(key)) = (peer, key) {
             let offer = Control::Key(key.clone());
             self.events
                 .push_back(Event::InstallReceive { conn, peer, key });
@@ -94,11 +90,7 @@ impl Router {
         heartbeat: Heartbeat,
         now: Instant,
     ) {
-        let link = self.conns.links.get_mut(&conn);
-        let Some((peer, _)) = link.as_ref().and_then(|link| link.peer()) else {
-            return;
-        };
-        let Some(up) = link.and_then(Link::up_mut) else {
+        let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
             return;
         };
         if let Some(addr) = up.liveness.handle(from, heartbeat, now) {
@@ -113,12 +105,11 @@ impl Router {
 
     /// Has a neighbour asked now whether it is there. To be called twice a second for one whose end must be noticed soon.
     pub fn watch_closely(&mut self, peer: PeerName, now: Instant) {
-        let is_it =
-            |link: &Link| link.up().is_some() && link.peer().is_some_and(|(name, _)| name == peer);
-        let conn =
-            { self.conns.links.iter() }.find_map(|(conn, link)| is_it(link).then_some(*conn));
-        let link = conn.and_then(|conn| self.conns.links.get_mut(&conn));
-        if let Some(up) = link.and_then(Link::up_mut) {
+        let is_it = |link: &Link| link.up().is_some() && link.name() == Some(peer);
+        let found = self.conns.links.iter().find(|(_, link)| is_it(link));
+        if let Some((&conn, _)) = found
+            && let Some(up) = self.conns.links.up_mut(conn)
+        {
             up.liveness.handle_no_traffic(now);
         }
         self.finish(now);
@@ -126,11 +117,7 @@ impl Router {
 
     /// Lets something happen to what is known of a path, and tells if the limit is another one then.
     pub(super) fn on_path(&mut self, conn: ConnId, happen: impl FnOnce(&mut PathMtu)) {
-        let link = self.conns.links.get_mut(&conn);
-        let Some((peer, _)) = link.as_ref().and_then(|link| link.peer()) else {
-            return;
-        };
-        let Some(up) = link.and_then(Link::up_mut) else {
+        let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
             return;
         };
         let before = up.path.limit();
@@ -143,7 +130,7 @@ impl Router {
 
     /// Tells the other side when we become ready for frames, or cease to be.
     pub(super) fn update_ready(&mut self, conn: ConnId, now: Instant) {
-        let Some(up) = self.conns.links.get_mut(&conn).and_then(Link::up_mut) else {
+        let Some(up) = self.conns.links.up_mut(conn) else {
             return;
         };
         let ready = up.synced && up.liveness.is_alive();
@@ -161,27 +148,21 @@ impl Router {
             return;
         };
         match &link.stage {
-            Stage::Greeting { deadline } => {
-                if now >= *deadline {
-                    let why = format!("no handshake within {} s", HELLO_TIMEOUT.as_secs());
-                    self.end(conn, End::Closed(why), now);
-                }
+            Stage::Greeting { deadline }
+            | Stage::Contest { deadline, .. }
+            | Stage::Standby { deadline, .. }
+                if now < *deadline => {}
+            Stage::Greeting { .. } => {
+                let why = format!("no handshake within {} s", HELLO_TIMEOUT.as_secs());
+                self.end(conn, End::Closed(why), now);
             }
-            Stage::Contest { over, deadline } => {
-                if now >= *deadline {
-                    let why = "it gave no sign of life when its peer came anew".to_owned();
-                    self.end(*over, End::Closed(why), now);
-                }
+            Stage::Contest { over, .. } => {
+                let why = "it gave no sign of life when its peer came anew";
+                self.hang_up(*over, why, now);
             }
-            Stage::Standby { deadline, .. } => {
-                if now >= *deadline {
-                    let text = "the other connection between the two goes on";
-                    self.end(
-                        conn,
-                        End::Refuse(Refusal::new(RefusalReason::Duplicate, text)),
-                        now,
-                    );
-                }
+            Stage::Standby { .. } => {
+                let text = "the other connection between the two goes on";
+                self.refuse(conn, RefusalReason::Duplicate, text, now);
             }
             Stage::Up(up) => {
                 if link.is_silent(now) {
@@ -195,11 +176,7 @@ impl Router {
                     self.end(conn, End::Refuse(refusal), now);
                 } else if up.liveness.is_dead(now) {
                     let text = format!("is UDP port {} open?", up.liveness.remote().port());
-                    self.end(
-                        conn,
-                        End::Refuse(Refusal::new(RefusalReason::NoHeartbeat, text)),
-                        now,
-                    );
+                    self.refuse(conn, RefusalReason::NoHeartbeat, &text, now);
                 } else {
                     self.up_timeout(conn, now);
                 }
@@ -208,13 +185,8 @@ impl Router {
     }
 
     fn up_timeout(&mut self, conn: ConnId, now: Instant) {
-        let Some(up) = self.conns.links.get_mut(&conn).and_then(Link::up_mut) else {
-            return;
-        };
-        if up.keys.can_send() {
-            self.ask(conn, now);
-        }
-        let Some(up) = self.conns.links.get_mut(&conn).and_then(Link::up_mut) else {
+        self.ask(conn, now);
+        let Some(up) = self.conns.links.up_mut(conn) else {
             return;
         };
         if up.becomes_public(now) {
@@ -235,19 +207,21 @@ impl Router {
 
     /// Asks what is to be asked over UDP: whether datagrams come through, and how long they may be.
     fn ask(&mut self, conn: ConnId, now: Instant) {
+        let up = self.conns.links.up_mut(conn);
+        let Some(up) = up.filter(|up| up.keys.can_send()) else {
+            return;
+        };
+        let question = up.liveness.handle_timeout(now);
+        let (reachability, is_there) = (up.reachability(), up.announced);
+        if let Some(heartbeat) = question {
+            self.events
+                .push_back(Event::SendHeartbeat { conn, heartbeat });
+            self.punch(conn, heartbeat);
+        }
+        // Where a member says that its peer is there may be somebody else, who is to get no long datagrams.
         let mut probe = None;
-        if let Some(up) = self.conns.links.get_mut(&conn).and_then(Link::up_mut) {
-            let question = up.liveness.handle_timeout(now);
-            let (reachability, is_there) = (up.reachability(), up.announced);
-            if let Some(heartbeat) = question {
-                self.events
-                    .push_back(Event::SendHeartbeat { conn, heartbeat });
-                self.punch(conn, heartbeat);
-            }
-            // Where a member says that its peer is there may be somebody else, who is to get no long datagrams.
-            if is_there {
-                self.on_path(conn, |path| probe = path.handle_timeout(reachability, now));
-            }
+        if is_there {
+            self.on_path(conn, |path| probe = path.handle_timeout(reachability, now));
         }
         let probe = probe.map(|probe| Event::SendProbe { conn, probe });
         self.events.extend(probe);
@@ -257,11 +231,8 @@ impl Router {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
-        let Some((peer, _)) = link.peer() else {
-            return;
-        };
         let joins = link.joins;
-        let Some(up) = link.up_mut() else {
+        let Some((peer, up)) = link.name().zip(link.up_mut()) else {
             return;
         };
         let renew = up.keys.handle_offer(now);
@@ -288,7 +259,7 @@ impl Router {
             up.is_public |= after;
         }
         self.links_changed |= before != after;
-        if let (false, true, Some((peer, _))) = (before, after, link.peer()) {
+        if let (false, true, Some(peer)) = (before, after, link.name()) {
             self.events.push_back(Event::Established { peer });
         }
         self.update_datapath(conn, now);

@@ -11,7 +11,6 @@ use weft_wire::PeerName;
 use weft_wire::control::{Control, MAX_CONTROL, Routed};
 use weft_wire::message::HOP_LIMIT;
 
-use crate::neighbours::link::Link;
 use crate::{ConnId, Event};
 
 use super::Router;
@@ -90,41 +89,29 @@ impl Router {
 
     /// A neighbour has passed a message to us.
     pub(super) fn take_routed(&mut self, from: ConnId, routed: Routed, now: Instant) {
-        let Routed {
-            source,
-            destination,
-            hops,
-            body,
-        } = routed;
-        let up = self.conns.links.get_mut(&from).and_then(Link::up_mut);
+        let up = self.conns.links.up_mut(from);
         if !up.is_some_and(|up| up.received_messages.take(0, now)) {
             self.relayed_dropped += 1;
             return;
         }
-        if destination == self.config.name {
-            return self.events.push_back(Event::Message { from: source, body });
+        if routed.destination == self.config.name {
+            let (from, body) = (routed.source, routed.body);
+            return self.events.push_back(Event::Message { from, body });
         }
-        let onward = self.way_to(destination).filter(|onward| *onward != from);
         // One of our own that came back, one too old, one to nowhere: whoever waits for an answer
         // must have a deadline anyway.
-        if let (Some(onward), Some(hops), true) =
-            (onward, hops.checked_sub(1), source != self.config.name)
-            && self.has_room(onward, body.len(), now)
+        if let Some(onward) = self.onward(from, routed.source, routed.destination)
+            && let Some(hops) = routed.hops.checked_sub(1)
+            && self.has_room(onward, routed.body.len(), now)
         {
-            let message = Control::Routed(Routed {
-                source,
-                destination,
-                hops,
-                body,
-            });
-            self.send_control(onward, &message, now);
+            self.send_control(onward, &Control::Routed(Routed { hops, ..routed }), now);
         }
     }
 
     /// Whether one more message with so many bytes may go over a connection. Who the sender of a message is, is not proven, so
     /// it is the connection that has an allowance: nobody can have others fill the queue of a third peer.
     fn has_room(&mut self, conn: ConnId, bytes: usize, now: Instant) -> bool {
-        let up = self.conns.links.get_mut(&conn).and_then(Link::up_mut);
+        let up = self.conns.links.up_mut(conn);
         let has_room = up.is_some_and(|up| up.messages.take(bytes, now));
         self.relayed_dropped += u64::from(!has_room);
         has_room
@@ -134,6 +121,12 @@ impl Router {
     pub(super) fn way_to(&self, to: PeerName) -> Option<ConnId> {
         let direct = self.conns.direct(to);
         direct.or_else(|| self.conns.direct(*self.mesh.routes().control.get(&to)?))
+    }
+
+    /// Where to pass on a message that came by `from`; nowhere if it would go back, or if it is our own.
+    pub(super) fn onward(&self, from: ConnId, source: PeerName, to: PeerName) -> Option<ConnId> {
+        let way = self.way_to(to)?;
+        (way != from && source != self.config.name).then_some(way)
     }
 }
 

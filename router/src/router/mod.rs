@@ -268,7 +268,7 @@ impl Router {
     /// Frames were sent to this connection's peer in the last moments, and something came from there, or
     /// nothing did.
     pub fn handle_traffic(&mut self, conn: ConnId, heard: bool, now: Instant) {
-        if let Some(up) = self.conns.links.get_mut(&conn).and_then(Link::up_mut) {
+        if let Some(up) = self.conns.links.up_mut(conn) {
             up.path.handle_traffic(heard, now);
             if !heard {
                 up.liveness.handle_no_traffic(now);
@@ -279,7 +279,7 @@ impl Router {
 
     /// The data plane has sealed about as much with the connection's key as one key should.
     pub fn handle_rekey_due(&mut self, conn: ConnId, now: Instant) {
-        let up = self.conns.links.get(&conn).and_then(Link::up);
+        let up = self.conns.links.up(conn);
         if up.is_some_and(|up| up.keys.may_renew(now)) {
             self.offer_key(conn, now);
         }
@@ -320,7 +320,7 @@ impl Router {
         let Some(conn) = self.conns.peers.get(&peer).copied() else {
             return;
         };
-        if let Some(up) = self.conns.links.get_mut(&conn).and_then(Link::up_mut) {
+        if let Some(up) = self.conns.links.up_mut(conn) {
             up.synced = true;
         }
         self.update_ready(conn, now);
@@ -330,13 +330,7 @@ impl Router {
     /// Tells all peers that we stop, and closes all connections. Targets are kept as they are.
     pub fn shutdown(&mut self, now: Instant) {
         self.stopping = true;
-        for conn in self.conns.dials.keys().copied().collect::<Vec<_>>() {
-            self.abandon(conn, now);
-        }
-        for conn in self.conns.links.keys().copied().collect::<Vec<_>>() {
-            let refusal = Refusal::new(RefusalReason::Stopping, "weft is being stopped there");
-            self.end(conn, End::Refuse(refusal), now);
-        }
+        self.refuse_all(RefusalReason::Stopping, "weft is being stopped there", now);
         self.close_lingering(|_| true, now);
         self.finish(now);
     }
@@ -366,35 +360,25 @@ impl Router {
         if self.stopping {
             return None;
         }
-        let lingering = self.conns.lingering.values().map(|l| (l.until, "linger"));
-        let links = self.conns.links.poll_timeout();
-        let dialling = [self.targets.poll_timeout(), self.discovery.poll_timeout()];
-        let dialling = dialling.into_iter().flatten();
-        let failures = self.failures.poll_timeout().map(|at| (at, "failures"));
-        let routes = self.mesh.poll_timeout().map(|at| (at, "routes"));
-        let off = self.holds_off.as_ref();
-        let off = off.map(|(until, _)| (*until, "name clash"));
-        let selection = self
-            .selection
-            .poll_timeout()
-            .map(|at| (at, "neighbour selection"));
-        let ours = self.ours_until.map(|at| (at, "own addresses"));
+        let timer = |at: Option<Instant>, why| at.map(|at| (at, why));
+        let lingering = self.conns.lingering.values().map(|l| l.until);
         let datapaths = self
             .datapaths
             .values()
             .filter_map(FastDatapath::poll_timeout);
-        let datapaths = datapaths.map(|at| (at, "fast datapath"));
-        let all = lingering
-            .chain(selection)
-            .chain(off)
-            .chain(links)
-            .chain(dialling.map(|at| (at, "dial")));
-        let all = all
-            .chain(failures)
-            .chain(routes)
-            .chain(datapaths)
-            .chain(ours);
-        all.min_by_key(|(at, _)| *at)
+        let timers = [
+            timer(lingering.min(), "linger"),
+            timer(self.selection.poll_timeout(), "neighbour selection"),
+            timer(self.holds_off.as_ref().map(|(at, _)| *at), "name clash"),
+            self.conns.links.poll_timeout(),
+            timer(self.targets.poll_timeout(), "dial"),
+            timer(self.discovery.poll_timeout(), "dial"),
+            timer(self.failures.poll_timeout(), "failures"),
+            timer(self.mesh.poll_timeout(), "routes"),
+            timer(datapaths.min(), "fast datapath"),
+            timer(self.ours_until, "own addresses"),
+        ];
+        timers.into_iter().flatten().min_by_key(|(at, _)| *at)
     }
 
     /// The next thing to do, until there is none.

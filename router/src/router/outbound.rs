@@ -13,7 +13,6 @@ use crate::neighbours::link::Origin;
 use crate::{ConnId, Event, Target, TargetState, TargetStatus};
 
 use super::connection_budget::Slot;
-use super::ending::End;
 use super::{Conns, Router, report};
 
 /// What gossip tells about where a peer may be dialled.
@@ -168,17 +167,10 @@ impl Router {
     pub(super) fn abandon(&mut self, conn: ConnId, now: Instant) {
         if self.conns.dials.remove(&conn).is_some() {
             self.events.push_back(Event::Close { conn });
-        } else if self
-            .conns
-            .links
-            .get(&conn)
-            .is_some_and(|link| link.up().is_none())
+        } else if let Some(link) = self.conns.links.get(&conn)
+            && link.up().is_none()
         {
-            self.end(
-                conn,
-                End::Closed("it is not wanted any more".to_owned()),
-                now,
-            );
+            self.hang_up(conn, "it is not wanted any more", now);
         }
     }
 

@@ -20,7 +20,7 @@ use weft_wire::{Nickname, PeerName};
 use crate::control::Side;
 use crate::dialling::discovery::Candidate;
 use crate::identity::name_of_key;
-use crate::neighbours::link::{Link, Origin, Up};
+use crate::neighbours::link::{Origin, Up};
 use crate::neighbours::relayed::Relay;
 use crate::{ConnId, Event};
 
@@ -57,17 +57,14 @@ impl Router {
             Part::Open(bytes) | Part::Bytes(bytes) => bytes.len(),
             Part::End => 0,
         };
-        let up = self.conns.links.get_mut(&from).and_then(Link::up_mut);
+        let up = self.conns.links.up_mut(from);
         if !up.is_some_and(|up| up.allowance.take(bytes, now)) {
             self.relayed_dropped += 1;
         } else if relayed.destination == self.config.name {
             self.take_piece(from, relayed, now);
-        } else if let (Some(onward), Some(hops), true) = (
-            self.way_to(relayed.destination)
-                .filter(|onward| *onward != from),
-            relayed.hops.checked_sub(1),
-            relayed.source != self.config.name,
-        ) {
+        } else if let Some(onward) = self.onward(from, relayed.source, relayed.destination)
+            && let Some(hops) = relayed.hops.checked_sub(1)
+        {
             let message = Control::Relayed(Relayed { hops, ..relayed });
             self.send_control(onward, &message, now);
         }
@@ -110,7 +107,7 @@ impl Router {
     }
 
     fn accept_relayed(&mut self, from: ConnId, relay: Relay, now: Instant) -> Option<ConnId> {
-        let via = self.conns.links.get(&from)?.hello.as_ref()?.name;
+        let via = self.conns.links.get(&from)?.name()?;
         let unfinished = |by: Option<PeerName>| {
             let links = self.conns.links.values().filter(|link| link.up().is_none());
             let origins = links.filter_map(|link| match link.origin {
@@ -188,12 +185,8 @@ impl Router {
 
     /// Sends a heartbeat to every other address that a peer may have.
     pub(super) fn punch(&mut self, conn: ConnId, heartbeat: Heartbeat) {
-        let Some((peer, up)) = self
-            .conns
-            .relays
-            .peer(conn)
-            .zip(self.conns.links.get(&conn).and_then(Link::up))
-        else {
+        let peer = self.conns.relays.peer(conn);
+        let Some((peer, up)) = peer.zip(self.conns.links.up(conn)) else {
             return;
         };
         if up.liveness.is_alive() || up.liveness.unanswered() > PUNCHES {

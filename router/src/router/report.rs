@@ -21,29 +21,19 @@ impl Router {
     /// Every connection that is there or being made, every target and discovered peer that failed, and
     /// inbound connections that failed in the last five minutes.
     pub fn connections(&self) -> Vec<ConnectionStatus> {
-        let links = self
-            .conns
-            .links
-            .iter()
-            .map(|(conn, link)| self.of_link(*conn, link));
-        let dials = self
-            .conns
-            .dials
-            .values()
-            .filter_map(|origin| self.of_dial(origin));
-        let targets = self.targets.statuses();
-        let targets = targets.iter().filter_map(of_target);
+        let links = self.conns.links.iter();
+        let mut all: Vec<_> = links
+            .map(|(conn, link)| self.of_link(*conn, link))
+            .collect();
+        let dials = self.conns.dials.values();
+        all.extend(dials.filter_map(|origin| self.of_dial(origin)));
+        all.extend(self.targets.statuses().iter().filter_map(of_target));
         // What is relayed goes on being dialled, and shows already.
         let discovered = self.discovery.failing();
         let discovered = discovered.filter(|(to, _)| !self.conns.peers.contains_key(&to.peer));
-        let discovered = discovered.filter_map(of_discovered);
-        let failures = self.failures.iter().map(of_failure);
-        links
-            .chain(dials)
-            .chain(targets)
-            .chain(discovered)
-            .chain(failures)
-            .collect()
+        all.extend(discovered.filter_map(of_discovered));
+        all.extend(self.failures.iter().map(of_failure));
+        all
     }
 
     /// What to publish of our connections, of those that are established, or were, or are a second old. A peer
@@ -98,9 +88,9 @@ impl Router {
             suite: up.map(|up| up.keys.suite()),
             rtt: up.and_then(|up| up.liveness.rtt()),
             mtu: up.map(|up| up.path.mtu()),
-            datapath_status: match (up, link.peer()) {
-                (Some(_), Some((peer, _))) => self.datapath_status(peer),
-                (None | Some(_), _) => DatapathStatus::Sealed(None),
+            datapath_status: match up.and(link.name()) {
+                Some(peer) => self.datapath_status(peer),
+                None => DatapathStatus::Sealed(None),
             },
             info: match &link.stage {
                 Stage::Greeting { .. } => "handshake".to_owned(),
@@ -163,20 +153,15 @@ impl Router {
 
 /// What keeps frames from flowing; empty if nothing does.
 fn waits_for(up: &Up) -> String {
+    let port = up.liveness.remote().port();
     if !up.keys.can_send() {
         "waiting for the peer's key".to_owned()
     } else if up.liveness.rtt().is_none() {
-        format!(
-            "waiting for a UDP heartbeat from port {}",
-            up.liveness.remote().port()
-        )
+        format!("waiting for a UDP heartbeat from port {port}")
     } else if !up.synced {
         "waiting for equal address rings".to_owned()
     } else if !up.we_ready {
-        format!(
-            "UDP heartbeat lost: is UDP port {} open?",
-            up.liveness.remote().port()
-        )
+        format!("UDP heartbeat lost: is UDP port {port} open?")
     } else if !up.they_ready {
         "waiting for the peer to be ready".to_owned()
     } else {

@@ -8,14 +8,13 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use weft_wire::PeerName;
-use weft_wire::control::{Refusal, RefusalReason};
+use weft_wire::control::RefusalReason;
 
 use crate::identity::name_of_key;
 use crate::neighbours::link::Link;
 use crate::{ConnId, Target};
 
 use super::Router;
-use super::ending::End;
 
 impl Router {
     /// Ends all connections but those with these peers, and those whose peer is not known yet. To be called before
@@ -31,8 +30,7 @@ impl Router {
         ended.sort_unstable();
         for (_, conn) in ended {
             let text = "the network has another password, which this host was not told";
-            let refusal = Refusal::new(RefusalReason::WrongPassword, text);
-            self.end(conn, End::Refuse(refusal), now);
+            self.refuse(conn, RefusalReason::WrongPassword, text, now);
         }
         self.finish(now);
     }
@@ -62,6 +60,6 @@ impl Router {
 /// Who is at the other end of a connection, if that is certain.
 fn proven(link: &Link) -> Option<PeerName> {
     link.up()?;
-    let (peer, _) = link.peer()?;
+    let peer = link.name()?;
     (name_of_key(&link.key?) == peer).then_some(peer)
 }

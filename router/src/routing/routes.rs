@@ -166,10 +166,10 @@ fn children_by_origin(graph: &Graph, us: PeerName) -> BTreeMap<PeerName, Vec<Pee
     };
     let mut first: Position = 0;
     for origins in graph.names().chunks(usize::from(WORD)) {
-        let walk = Walk::through(graph, first.into(), origins.len());
+        let levels = walk(graph, first.into(), origins.len());
         let mut children: Vec<Option<Vec<PeerName>>> = vec![None; origins.len()];
-        for (at, level) in walk.levels.iter().enumerate() {
-            let below = walk.levels.get(at + 1).map_or(&[][..], Vec::as_slice);
+        for (at, level) in levels.iter().enumerate() {
+            let below = levels.get(at + 1).map_or(&[][..], Vec::as_slice);
             let reached = level.get(usize::from(us)).copied().unwrap_or_default();
             for bit in ones(reached) {
                 if let Some(children) = children.get_mut(usize::from(bit)) {
@@ -215,39 +215,34 @@ fn parent(
     after.iter().chain(before).copied().find(|n| above(*n))
 }
 
-/// A walk through the graph away from several origins at once, one bit of a word for each: what would
+/// Walks through the graph away from several origins at once, one bit of a word for each: what would
 /// be a walk per origin is a few operations on words.
-struct Walk {
-    /// For each distance, for each peer: the origins it is so far from.
-    levels: Vec<Vec<u64>>,
-}
-
-impl Walk {
-    /// From the peers at position `first` and after it, at most [`WORD`] of them.
-    fn through(graph: &Graph, first: usize, origins: usize) -> Self {
-        let mut level = vec![0_u64; graph.names().len()];
-        for (at, peer) in level.iter_mut().skip(first).take(origins).enumerate() {
-            *peer = 1 << at;
-        }
-        let mut visited = level.clone();
-        let mut levels = Vec::new();
-        while level.iter().any(|origins| *origins != 0) {
-            let mut next = vec![0; level.len()];
-            let peers = next.iter_mut().zip(&mut visited).zip(graph.lists());
-            for ((next, visited), neighbours) in peers {
-                // Whoever was reached by all need not be looked at again.
-                if visited.count_ones() as usize == origins {
-                    continue;
-                }
-                let reached = neighbours.iter();
-                let reached = reached.filter_map(|n| level.get(usize::from(*n)));
-                *next = reached.fold(0, |all, origins| all | origins) & !*visited;
-                *visited |= *next;
-            }
-            levels.push(std::mem::replace(&mut level, next));
-        }
-        Self { levels }
+///
+/// The origins are the peers at position `first` and after it, at most [`WORD`] of them. The result says, for each
+/// distance and each peer, which origins it is that far from.
+fn walk(graph: &Graph, first: usize, origins: usize) -> Vec<Vec<u64>> {
+    let mut level = vec![0_u64; graph.names().len()];
+    for (at, peer) in level.iter_mut().skip(first).take(origins).enumerate() {
+        *peer = 1 << at;
     }
+    let mut visited = level.clone();
+    let mut levels = Vec::new();
+    while level.iter().any(|origins| *origins != 0) {
+        let mut next = vec![0; level.len()];
+        let peers = next.iter_mut().zip(&mut visited).zip(graph.lists());
+        for ((next, visited), neighbours) in peers {
+            // Whoever was reached by all need not be looked at again.
+            if visited.count_ones() as usize == origins {
+                continue;
+            }
+            let reached = neighbours.iter();
+            let reached = reached.filter_map(|n| level.get(usize::from(*n)));
+            *next = reached.fold(0, |all, origins| all | origins) & !*visited;
+            *visited |= *next;
+        }
+        levels.push(std::mem::replace(&mut level, next));
+    }
+    levels
 }
 
 /// Whether a peer is on this level for the origin with this bit.
