@@ -50,14 +50,6 @@ struct Run {
     step: Option<u16>,
 }
 
-/// What may follow a frame in its run.
-#[derive(Debug, PartialEq, Eq)]
-enum Next {
-    More,
-    /// It was short or pushed.
-    Nothing,
-}
-
 impl Coalescer {
     /// Nothing yet. `udp` says whether the kernel segments UDP super-frames.
     pub fn new(udp: bool) -> Self {
@@ -93,7 +85,8 @@ impl Coalescer {
             && run.unfinished == unfinished
             && run.is_continued_by(&self.buffer, frame, &layout)
         {
-            if run.add(&mut self.buffer, frame) == Next::Nothing {
+            let more_may_follow = run.add(&mut self.buffer, frame);
+            if !more_may_follow {
                 self.flush(sink);
             }
             return;
@@ -215,7 +208,8 @@ impl Run {
         }
     }
 
-    fn add(&mut self, run: &mut [u8], frame: &[u8]) -> Next {
+    /// Appends a frame and returns whether more may follow: a short or pushed one ends the run.
+    fn add(&mut self, run: &mut [u8], frame: &[u8]) -> bool {
         if self.layout.version == Version::V4 {
             self.step = self.step_to(run, frame);
         }
@@ -228,13 +222,9 @@ impl Run {
             if let Some(flags) = run.get_mut(self.layout.transport + TCP_FLAGS) {
                 *flags |= PSH;
             }
-            return Next::Nothing;
+            return false;
         }
-        if payload.len() < self.size {
-            Next::Nothing
-        } else {
-            Next::More
-        }
+        payload.len() >= self.size
     }
 
     /// Makes the headers those of the super-frame; a single frame stays as it came.

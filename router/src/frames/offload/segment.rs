@@ -199,16 +199,12 @@ impl Plan {
             // Extension headers may stand between.
             Version::V6 => transport >= network + V6_LEN,
         };
-        let headers = match protocol {
-            Protocol::Udp => UDP_LEN,
+        let (headers, least) = match protocol {
+            Protocol::Udp => (UDP_LEN, UDP_LEN),
             Protocol::Tcp => {
                 let offset = frame.get(transport + 12).ok_or(SegmentError::Headers)?;
-                usize::from(offset >> 4) * 4
+                (usize::from(offset >> 4) * 4, TCP_LEN)
             }
-        };
-        let least = match protocol {
-            Protocol::Udp => UDP_LEN,
-            Protocol::Tcp => TCP_LEN,
         };
         let (payload, size) = (transport + headers, usize::from(segments.size));
         let segment = frame.len().checked_sub(transport).map(u16::try_from);
