@@ -7,7 +7,8 @@
 
 use std::process::Output;
 
-use crate::{cargo, has, install_packages, run};
+use crate::step::cargo;
+use crate::{has, install_packages};
 
 /// Every bench there is, with its crate.
 const BENCHES: &[(&str, &str)] = &[("weft-wire", "parse"), ("weft-router", "data_path")];
@@ -19,7 +20,7 @@ const MORE: u64 = 2000;
 pub(crate) fn time(filter: &str) -> Result<(), String> {
     for (package, bench) in BENCHES {
         let args = format!("bench --locked --package {package} --bench {bench} -- {filter}");
-        run(cargo("bench", &args))?;
+        cargo("bench", &args).run()?;
     }
     Ok(())
 }
@@ -52,7 +53,7 @@ impl Bench {
     /// What it can run, by the names it goes by.
     fn names(&self, filter: &str) -> Result<Vec<String>, String> {
         let output = self.run(&[], &["--list", filter])?;
-        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+        let printed = String::from_utf8_lossy(&output.stdout);
         let names = printed
             .lines()
             .filter_map(|line| line.strip_suffix(": benchmark"));
@@ -62,17 +63,9 @@ impl Bench {
     /// Instructions of a whole run with so many rounds of one bench.
     fn instructions(&self, name: &str, rounds: u64) -> Result<u64, String> {
         let rounds = rounds.to_string();
-        let output = self.run(
-            &["--config", COUNTING],
-            &[
-                "--exact",
-                name,
-                "--sample-count",
-                "1",
-                "--sample-size",
-                &rounds,
-            ],
-        )?;
+        let samples = ["--sample-count", "1", "--sample-size", &rounds];
+        let args = [&["--exact", name], samples.as_slice()].concat();
+        let output = self.run(&["--config", COUNTING], &args)?;
         let said = String::from_utf8_lossy(&output.stderr);
         let count = said
             .lines()

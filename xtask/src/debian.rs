@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{install_packages, words};
+use crate::{failed_at, install_packages, words};
 
 /// Where what takes minutes to get is kept, below the user's cache folder.
 pub(crate) fn cache(name: &str) -> Result<PathBuf, String> {
@@ -17,7 +17,7 @@ pub(crate) fn cache(name: &str) -> Result<PathBuf, String> {
         .ok_or("HOME is not set: there is no place for what is kept between runs")?
         .join("weft")
         .join(name);
-    fs::create_dir_all(&folder).map_err(|e| format!("{}: {e}", folder.display()))?;
+    fs::create_dir_all(&folder).map_err(failed_at(&folder))?;
     Ok(folder)
 }
 
@@ -72,15 +72,15 @@ fn fetch(suite: &str, get: &[&str], root: &Path) -> Result<(), String> {
     let state = root.join("apt");
     for folder in ["lists/partial", "packages/partial"] {
         let folder = state.join(folder);
-        fs::create_dir_all(&folder).map_err(|e| format!("{}: {e}", folder.display()))?;
+        fs::create_dir_all(&folder).map_err(failed_at(&folder))?;
     }
     let list = state.join("sources.list");
     let keys = "/usr/share/keyrings/debian-archive-keyring.gpg";
     let line = format!("deb [signed-by={keys}] {} {suite} main\n", mirror()?);
-    fs::write(&list, line).map_err(|e| format!("{}: {e}", list.display()))?;
+    fs::write(&list, line).map_err(failed_at(&list))?;
     // Nothing is installed as far as it knows, so that it gets what this machine has, too.
     let none = state.join("status");
-    fs::write(&none, "").map_err(|e| format!("{}: {e}", none.display()))?;
+    fs::write(&none, "").map_err(failed_at(&none))?;
     let options = [
         format!("Dir::Etc::sourcelist={}", list.display()),
         "Dir::Etc::sourceparts=/dev/null".to_owned(),
@@ -107,8 +107,8 @@ fn fetch(suite: &str, get: &[&str], root: &Path) -> Result<(), String> {
         let mut unpack = Command::new("dpkg-deb");
         finish(unpack.arg("-x").arg(archive).arg(root))?;
     }
-    fs::remove_dir_all(&state).map_err(|e| format!("{}: {e}", state.display()))?;
-    fs::write(&done, "").map_err(|e| format!("{}: {e}", done.display()))
+    fs::remove_dir_all(&state).map_err(failed_at(&state))?;
+    fs::write(&done, "").map_err(failed_at(&done))
 }
 
 /// Has a program below this folder take the libraries there: this machine's may be older than it needs.

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::{cargo, debian, has, install_packages, is_root, run};
+use crate::step::cargo;
+use crate::{debian, has, install_packages, is_root};
 
 /// The scenarios of `tests/docker.rs`. Nothing is skipped: what is missing is an error.
 pub(crate) fn test(release: Option<&str>, name: &str) -> Result<(), String> {
@@ -11,10 +12,9 @@ pub(crate) fn test(release: Option<&str>, name: &str) -> Result<(), String> {
     let args = format!("test --workspace --locked --test docker -- --test-threads=2 {name}");
     let mut step = cargo("docker", &args);
     if let Some(release) = release {
-        let programs = docker_release(release)?.display().to_string();
-        step.env.push(("WEFT_TEST_DOCKER", programs));
+        step = step.env("WEFT_TEST_DOCKER", docker_release(release)?);
     }
-    run(step)
+    step.run()
 }
 
 /// Docker's programs of a release, by its first number, from the Debian release that has it.
@@ -52,7 +52,7 @@ pub(crate) fn bench() -> Result<(), String> {
     needs_docker()?;
     let args =
         "test --workspace --release --locked --test docker -- --ignored --nocapture overhead";
-    run(cargo("docker run", args))
+    cargo("docker run", args).run()
 }
 
 /// Installs what hosts with Docker need.

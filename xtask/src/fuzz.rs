@@ -4,48 +4,40 @@
 //! they could find anything in. What gets far into a target stays in `fuzz/corpus`, what fails in `fuzz/artifacts`.
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 
 use crate::debian::finish;
 use crate::package::host;
-use crate::{Step, cargo, run};
+use crate::step::{Step, cargo};
+use crate::{failed_at, project};
 
 /// Runs every target for this many seconds.
 pub(crate) fn fuzz(seconds: &str) -> Result<(), String> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz");
+    let folder = project().join("fuzz");
     // For a platform that is named, build scripts are built without these.
     let host = host()?;
     let args = format!("build --release --locked --target {host} --manifest-path fuzz/Cargo.toml");
-    let mut build = cargo("build of the fuzzer", &args);
-    build.env.push(("RUSTFLAGS", COUNTED.join(" ")));
-    run(build)?;
+    let build = cargo("build of the fuzzer", &args);
+    build.env("RUSTFLAGS", COUNTED.join(" ")).run()?;
     let program = folder.join("target").join(host).join("release/weft-fuzz");
-    let program = program.display().to_string();
     // Without the name of a target it says what there is.
     let targets = finish(Command::new(&program).env(COUNTS.0, COUNTS.1))?;
     for target in targets.split_whitespace() {
         let part = |what: &str| -> Result<String, String> {
             let part = folder.join(what).join(target);
-            fs::create_dir_all(&part).map_err(|e| format!("{}: {e}", part.display()))?;
+            fs::create_dir_all(&part).map_err(failed_at(&part))?;
             Ok(part.display().to_string())
         };
-        run(Step {
-            name: "fuzz",
-            command: vec![
-                program.clone(),
-                part("corpus")?,
-                format!("-artifact_prefix={}/", part("artifacts")?),
-                format!("-max_total_time={seconds}"),
-                // As long as what the longest datagrams and queries carry.
-                "-max_len=65535".to_owned(),
-                "-verbosity=0".to_owned(),
-            ],
-            env: vec![
-                ("FUZZ_TARGET", target.to_owned()),
-                (COUNTS.0, COUNTS.1.to_owned()),
-            ],
-        })?;
+        let args = [
+            part("corpus")?,
+            format!("-artifact_prefix={}/", part("artifacts")?),
+            format!("-max_total_time={seconds}"),
+            // As long as what the longest datagrams and queries carry.
+            "-max_len=65535".to_owned(),
+            "-verbosity=0".to_owned(),
+        ];
+        let step = Step::new("fuzz", &program).env(COUNTS.0, COUNTS.1);
+        step.env("FUZZ_TARGET", target).args(args).run()?;
     }
     Ok(())
 }

@@ -4,34 +4,34 @@
 //! the cluster lie beside the project.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use crate::docker::needs_docker;
-use crate::{cargo, debian, run};
+use crate::step::cargo;
+use crate::{debian, failed_at, project};
 
 /// Takes the steps with `name` in theirs, with an optimised program.
 pub(crate) fn test(name: &str) -> Result<(), String> {
     needs_docker()?;
-    let folder = built()?.display().to_string();
-    let podman = podman()?.display().to_string();
+    let folder = built()?;
+    let podman = podman()?;
     let args = format!("test --workspace --release --locked --test kubernetes -- {name}");
-    let mut step = cargo("kubernetes", &args);
-    step.env.push(("WEFT_TEST_KUBERNETES", folder));
-    step.env.push(("WEFT_TEST_PODMAN", podman));
-    run(step)
+    cargo("kubernetes", &args)
+        .env("WEFT_TEST_KUBERNETES", folder)
+        .env("WEFT_TEST_PODMAN", podman)
+        .run()
 }
 
 /// The folder that has all that a cluster needs.
 fn built() -> Result<PathBuf, String> {
     let folder = debian::cache("kubernetes")?;
-    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/testbed/kubernetes");
-    let failed = |path: &Path, error| format!("{}: {error}", path.display());
+    let scripts = project().join("../shared/testbed/kubernetes");
     if !folder.join("kube.sh").exists() {
-        let entries = fs::read_dir(&scripts).map_err(|error| failed(&scripts, error))?;
+        let entries = fs::read_dir(&scripts).map_err(failed_at(&scripts))?;
         for entry in entries.flatten() {
             let to = folder.join(entry.file_name());
-            fs::copy(entry.path(), &to).map_err(|error| failed(&to, error))?;
+            fs::copy(entry.path(), &to).map_err(failed_at(&to))?;
         }
     }
     // The last that is made.

@@ -13,16 +13,18 @@ mod kubernetes;
 mod machines;
 mod package;
 mod prometheus;
+mod step;
 mod threads;
 
-use std::env;
-use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::ffi::OsStr;
+use std::fs::{self, File};
 use std::num::NonZeroUsize;
-use std::path::Path;
-use std::process::{Command, ExitCode, Stdio};
-use std::thread;
-use std::time::Instant;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::{env, io, thread};
+
+use crate::step::{Step, cargo};
 
 const USAGE: &str = "\
 cargo xtask check   what to run before a commit: lint, then test
@@ -62,13 +64,6 @@ cargo xtask fuzz [SECONDS]
 
 /// How many tests run at a time.
 const TEST_THREADS: &str = "RUST_TEST_THREADS";
-
-/// One step: what it is called, and the command.
-struct Step {
-    name: &'static str,
-    command: Vec<String>,
-    env: Vec<(&'static str, String)>,
-}
 
 fn main() -> ExitCode {
     let args: Vec<String> = env::args().skip(1).collect();
@@ -127,51 +122,44 @@ fn test() -> Result<(), String> {
     if env::var_os(TEST_THREADS).is_none() {
         // Tests in namespaces wait half of the time.
         let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        step.env.push((TEST_THREADS, (processors + 1).to_string()));
+        step = step.env(TEST_THREADS, (processors + 1).to_string());
     }
     if let Some(programs) = prometheus::programs() {
-        let programs = programs.display().to_string();
-        step.env.push(("WEFT_TEST_PROMETHEUS", programs));
+        step = step.env("WEFT_TEST_PROMETHEUS", programs);
     }
-    run(step)
+    step.run()
 }
 
 /// The tests of `tests/page.rs`.
 fn page() -> Result<(), String> {
     install_packages(&[("chromium", "chromium")])?;
-    run(cargo("page", "test --workspace --locked --test page"))
+    cargo("page", "test --workspace --locked --test page").run()
 }
 
-/// The simulated cluster, see `tests/cluster.rs`. What it prints last is the last that is printed. Built with the
-/// features of the workspace, which are those of the program, so that no dependency is compiled twice.
+/// The simulated cluster, see `tests/cluster.rs`.
 fn sim(more: &[&str]) -> Result<(), String> {
-    run(cargo(
-        "build of sim",
-        "build --workspace --locked --bin sim",
-    ))?;
-    let mut command = vec![built("debug/sim")?];
-    command.extend(more.iter().map(|word| (*word).to_owned()));
-    to_the_end(&Step {
-        name: "sim",
-        command,
-        env: Vec::new(),
-    })
+    Step::new("sim", build_sim()?).args(more).run_untimed()
+}
+
+/// Builds the simulator with the features of the workspace, which are those of the program, so that no dependency is
+/// compiled twice.
+fn build_sim() -> Result<PathBuf, String> {
+    cargo("build of sim", "build --workspace --locked --bin sim").run()?;
+    built("debug/sim")
 }
 
 /// The path of what cargo built in the folder where it built this program (as `debug/xtask`).
-fn built(what: &str) -> Result<String, String> {
+fn built(what: &str) -> Result<PathBuf, String> {
     let this = env::current_exe().map_err(|e| format!("where this program is: {e}"))?;
     let folder = this.ancestors().nth(2).ok_or("this program is nowhere")?;
-    Ok(folder.join(what).display().to_string())
+    Ok(folder.join(what))
 }
 
 /// Faults in real namespaces, see `tests/chaos.rs`.
 fn chaos(more: &[&str]) -> Result<(), String> {
     needs_namespaces()?;
-    let mut step = cargo("chaos", "test --workspace --quiet --locked --test chaos --");
-    step.command
-        .extend(more.iter().map(|word| (*word).to_owned()));
-    to_the_end(&step)
+    let step = cargo("chaos", "test --workspace --quiet --locked --test chaos --");
+    step.args(more).run_untimed()
 }
 
 /// What clusters of these sizes cost: all simulated, and with real routers as far as one machine has room for
@@ -180,19 +168,13 @@ fn scale(sizes: &str) -> Result<(), String> {
     let sizes: Vec<&str> = sizes.split(',').collect();
     let is_real = |size: &&str| size.parse::<u16>().is_ok_and(|n| n <= MOST_REAL);
     let real: Vec<&str> = sizes.iter().copied().filter(is_real).collect();
-    run(cargo(
-        "build of sim",
-        "build --workspace --locked --bin sim",
-    ))?;
-    let sim = built("debug/sim")?;
-    let simulated = [&[sim.as_str(), "scale"], sizes.as_slice()].concat();
-    let mut outcomes = vec![checks("simulated", &simulated)];
+    let simulated = Step::new("simulated", build_sim()?).args(["scale"]);
+    let mut outcomes = vec![simulated.args(&sizes).count_checks()];
     if !real.is_empty() {
         needs_namespaces()?;
         install_packages(&[("iperf3", "iperf3"), ("ping", "iputils-ping")])?;
-        let cargo = "cargo test --workspace --release --quiet --locked --test scale --";
-        let words: Vec<&str> = cargo.split(' ').chain(real.iter().copied()).collect();
-        outcomes.push(checks("with real routers", &words));
+        let args = "test --workspace --release --quiet --locked --test scale --";
+        outcomes.push(cargo("with real routers", args).args(&real).count_checks());
     }
     let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
     let made: Vec<u64> = outcomes.iter().flatten().copied().collect();
@@ -205,36 +187,6 @@ fn scale(sizes: &str) -> Result<(), String> {
     match failed == 0 && made.iter().all(|made| *made > 0) {
         true => Ok(()),
         false => Err("see the lines that say `broken`".into()),
-    }
-}
-
-/// Runs a measurement; how many checks it made, which its last line says in front of the word.
-fn checks(name: &str, words: &[&str]) -> Result<u64, String> {
-    println!("== {name}: {}", words.join(" "));
-    let (program, args) = words.split_first().ok_or("a step without a command")?;
-    let mut child = command(program)
-        .args(args)
-        .stdout(Stdio::piped())
-        .spawn()
-        .map_err(|e| format!("{program}: {e}"))?;
-    let mut last = String::new();
-    for line in child
-        .stdout
-        .take()
-        .into_iter()
-        .flat_map(|out| BufReader::new(out).lines())
-    {
-        last = line.map_err(|e| format!("{program}: {e}"))?;
-        println!("{last}");
-    }
-    let status = child.wait().map_err(|e| format!("{program}: {e}"))?;
-    let words: Vec<&str> = last.split_whitespace().collect();
-    let count = words.windows(2).find(|pair| matches!(pair, [_, "checks,"]));
-    let count = count.and_then(|pair| pair.first()?.parse().ok());
-    match (status.success(), count) {
-        (true, Some(count)) => Ok(count),
-        (true, None) => Err(format!("{name} does not say what it checked")),
-        (false, _) => Err(format!("{name} failed ({status})")),
     }
 }
 
@@ -255,81 +207,83 @@ fn needs_namespaces() -> Result<(), String> {
 }
 
 fn lint() -> Result<(), String> {
-    run(cargo("format", "fmt --all --check"))?;
-    run(cargo(
-        "clippy",
-        "clippy --workspace --all-targets --locked -- -D warnings",
-    ))?;
+    cargo("format", "fmt --all --check").run()?;
+    let clippy = |name, what| cargo(name, &format!("clippy {what} --locked -- -D warnings")).run();
+    clippy("clippy", "--workspace --all-targets")?;
     // Not among all targets, because they are not part of a plain `cargo test`.
-    run(cargo(
-        "clippy of the long tests",
-        "clippy --workspace --test docker --test chaos --test scale --test kubernetes --test page --locked -- -D warnings",
-    ))?;
+    let long = "--workspace --test docker --test chaos --test scale --test kubernetes --test page";
+    clippy("clippy of the long tests", long)?;
     // A workspace of its own.
-    run(cargo(
-        "format of the fuzzer",
-        "fmt --manifest-path fuzz/Cargo.toml --check",
-    ))?;
-    run(cargo(
-        "clippy of the fuzzer",
-        "clippy --manifest-path fuzz/Cargo.toml --locked -- -D warnings",
-    ))?;
+    let fuzzer = "--manifest-path fuzz/Cargo.toml";
+    cargo("format of the fuzzer", &format!("fmt {fuzzer} --check")).run()?;
+    clippy("clippy of the fuzzer", fuzzer)?;
     verify_unit()?;
-    let mut docs = cargo("documentation", "doc --workspace --no-deps --locked");
-    docs.env.push(("RUSTDOCFLAGS", "-D warnings".to_owned()));
-    run(docs)?;
+    let docs = cargo("documentation", "doc --workspace --no-deps --locked");
+    docs.env("RUSTDOCFLAGS", "-D warnings").run()?;
     if !has("cargo-deny") {
         // Without optimisation it is there in half the time.
-        run(cargo(
-            "install cargo-deny",
-            "install cargo-deny --locked --debug",
-        ))?;
+        cargo("install cargo-deny", "install cargo-deny --locked --debug").run()?;
     }
-    run(cargo(
-        "licences, bans, sources",
-        "deny --log-level error check licenses bans sources",
-    ))
+    let deny = "deny --log-level error check licenses bans sources";
+    cargo("licences, bans, sources", deny).run()
 }
 
 /// The unit for systemd, which need not run here. It names the program where it is installed to; here
 /// another that is there has to do.
 fn verify_unit() -> Result<(), String> {
     install_packages(&[("systemd-analyze", "systemd")])?;
-    let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let unit = std::fs::read_to_string(project.join("dist/weft.service"))
+    let unit = fs::read_to_string(project().join("dist/weft.service"))
         .map_err(|e| format!("dist/weft.service: {e}"))?;
-    let folder = project.join("target/unit");
-    let copy = folder.join("weft.service");
-    let unit = unit.replace("=/usr/local/bin/weft ", "=/bin/true ");
-    std::fs::create_dir_all(&folder)
-        .and_then(|()| std::fs::write(&copy, unit))
-        .map_err(|e| format!("{}: {e}", copy.display()))?;
-    run(Step {
-        name: "the unit for systemd",
-        command: vec![
-            "systemd-analyze".to_owned(),
-            "verify".to_owned(),
-            copy.display().to_string(),
-        ],
-        env: Vec::new(),
-    })
+    let copy = project().join("target/unit/weft.service");
+    write_file(&copy, unit.replace("=/usr/local/bin/weft ", "=/bin/true "))?;
+    let analyze = Step::new("the unit for systemd", "systemd-analyze");
+    analyze.args([Path::new("verify"), &copy]).run()
 }
 
-fn cargo(name: &'static str, args: &str) -> Step {
-    let command = ["cargo"].into_iter().chain(args.split_whitespace());
-    Step {
-        name,
-        command: command.map(str::to_owned).collect(),
-        env: Vec::new(),
-    }
+/// The project's top folder.
+fn project() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// For `map_err`: puts the path in front of the error.
+fn failed_at(path: &Path) -> impl FnOnce(io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}
+
+/// Writes a file, and creates the folders above it.
+fn write_file(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), String> {
+    fs::create_dir_all(path.parent().unwrap_or(path))
+        .and_then(|()| fs::write(path, contents))
+        .map_err(failed_at(path))
+}
+
+/// Waits for the lock on a file, and holds it until the result is dropped.
+fn lock(path: &Path) -> Result<File, String> {
+    let file = File::create(path).and_then(|file| file.lock().map(|()| file));
+    file.map_err(|error| error.to_string())
+}
+
+/// Works on all items at once, each in its own thread, and waits for all. The first item's error wins.
+fn in_parallel<T: Send, R: Send>(
+    items: impl IntoIterator<Item = T>,
+    work: impl Fn(T) -> Result<R, String> + Sync,
+) -> Result<Vec<R>, String> {
+    let done: Vec<_> = thread::scope(|scope| {
+        let spawn = |item| scope.spawn(|| work(item));
+        let running: Vec<_> = items.into_iter().map(spawn).collect();
+        running.into_iter().map(|one| one.join()).collect()
+    });
+    done.into_iter()
+        .map(|one| one.map_err(|_| "a thread ended".to_owned())?)
+        .collect()
 }
 
 /// A program to be started as from a shell. What cargo tells this program of its own package would have some crates
 /// built anew, and all that stand on them, whenever cargo is called by hand in between.
-fn command(program: &str) -> Command {
+fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     // So that it may be called in any folder of the project.
-    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+    command.current_dir(project());
     let names = env::vars_os().map(|(name, _)| name);
     for name in names.filter(|name| is_of_package(&name.to_string_lossy())) {
         command.env_remove(name);
@@ -338,9 +292,7 @@ fn command(program: &str) -> Command {
 }
 
 fn is_of_package(name: &str) -> bool {
-    ["CARGO_PKG_", "CARGO_MANIFEST_"]
-        .iter()
-        .any(|prefix| name.starts_with(prefix))
+    name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
 }
 
 /// A command as it would be typed.
@@ -350,31 +302,6 @@ fn words(command: &Command) -> String {
         .chain(command.get_args());
     let words: Vec<_> = words.map(|word| word.to_string_lossy()).collect();
     words.join(" ")
-}
-
-fn run(step: Step) -> Result<(), String> {
-    let started = Instant::now();
-    let done = to_the_end(&step);
-    println!("== {}: {:.0} s", step.name, started.elapsed().as_secs_f64());
-    done
-}
-
-fn to_the_end(step: &Step) -> Result<(), String> {
-    let (program, args) = step
-        .command
-        .split_first()
-        .ok_or("a step without a command")?;
-    println!("== {}: {}", step.name, step.command.join(" "));
-    let status = command(program)
-        .args(args)
-        .envs(step.env.iter().cloned())
-        .status()
-        .map_err(|e| format!("{program}: {e}"))?;
-    if status.success() {
-        Ok(())
-    } else {
-        Err(format!("{} failed ({status})", step.name))
-    }
 }
 
 /// Installs the Debian packages of the programs that are missing; as root only.
@@ -388,25 +315,15 @@ fn install_packages(needed: &[(&str, &'static str)]) -> Result<(), String> {
         return Ok(());
     }
     // The system's package manager refuses to work for two at once.
-    let lock = File::create(env::temp_dir().join("weft-packages.lock"));
-    let lock = lock.and_then(|lock| lock.lock().map(|()| lock));
-    let _lock = lock.map_err(|error| error.to_string())?;
+    let _lock = lock(&env::temp_dir().join("weft-packages.lock"))?;
     let list = missing.join(" ");
     if !Path::new("/usr/bin/apt-get").exists() || !is_root() {
         println!("xtask: not installed: {list}; the tests that need it will say so");
         return Ok(());
     }
-    let apt = |args: &str| Step {
-        name: "packages",
-        command: ["apt-get"]
-            .into_iter()
-            .chain(args.split_whitespace())
-            .map(str::to_owned)
-            .collect(),
-        env: vec![("DEBIAN_FRONTEND", "noninteractive".to_owned())],
-    };
-    run(apt("-q update"))?;
-    run(apt(&format!("-q -y install {list}")))
+    let apt = || Step::new("packages", "apt-get").env("DEBIAN_FRONTEND", "noninteractive");
+    apt().args(["-q", "update"]).run()?;
+    apt().args(["-q", "-y", "install"]).args(missing).run()
 }
 
 fn has(program: &str) -> bool {
@@ -417,8 +334,5 @@ fn has(program: &str) -> bool {
 }
 
 fn is_root() -> bool {
-    std::fs::metadata("/proc/self").is_ok_and(|m| {
-        use std::os::unix::fs::MetadataExt;
-        m.uid() == 0
-    })
+    fs::metadata("/proc/self").is_ok_and(|m| m.uid() == 0)
 }

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::debian::finish;
-use crate::{built, cargo, install_packages, run};
+use crate::step::cargo;
+use crate::{built, failed_at, install_packages, project, write_file};
 
 /// Builds the program and the package for Debian, and says where that is.
 pub(crate) fn deb() -> Result<PathBuf, String> {
@@ -64,13 +65,11 @@ pub(crate) fn host() -> Result<String, String> {
 }
 
 /// Builds the program as packages have it, small and without the need of any library, and says where it is.
-pub(crate) fn program() -> Result<String, String> {
+pub(crate) fn program() -> Result<PathBuf, String> {
     let host = host()?;
     let args = format!("build --profile dist --locked --bin weft --target {host}");
-    let mut build = cargo("build", &args);
-    let flags = "-C target-feature=+crt-static".to_owned();
-    build.env.push(("RUSTFLAGS", flags));
-    run(build)?;
+    let flags = "-C target-feature=+crt-static";
+    cargo("build", &args).env("RUSTFLAGS", flags).run()?;
     let program = built(&format!("{host}/dist/weft"))?;
     println!("dist: target/{host}/dist/weft");
     Ok(program)
@@ -82,38 +81,23 @@ fn lay_out(root: &Path) -> Result<(), String> {
     let dist = project().join("dist");
     // What an earlier run left.
     let _ = fs::remove_dir_all(root);
-    copy(Path::new(&program), &root.join("usr/bin/weft"), 0o755)?;
+    copy(&program, &root.join("usr/bin/weft"), 0o755)?;
     for (from, to, mode) in [
-        (dist.join("debian/default"), "etc/default/weft", 0o600),
-        (
-            project().join("README.md"),
-            "usr/share/doc/weft/README.md",
-            0o644,
-        ),
-        (
-            project().join("LICENSE"),
-            "usr/share/doc/weft/copyright",
-            0o644,
-        ),
+        ("dist/debian/default", "etc/default/weft", 0o600),
+        ("README.md", "usr/share/doc/weft/README.md", 0o644),
+        ("LICENSE", "usr/share/doc/weft/copyright", 0o644),
     ] {
-        copy(&from, &root.join(to), mode)?;
+        copy(&project().join(from), &root.join(to), mode)?;
     }
     let unit = fs::read_to_string(dist.join("weft.service")).map_err(|e| e.to_string())?;
     let unit = unit.replace("/usr/local/bin/", "/usr/bin/");
-    write(
-        &root.join("usr/lib/systemd/system/weft.service"),
-        unit.as_bytes(),
-        0o644,
-    )?;
+    let to = root.join("usr/lib/systemd/system/weft.service");
+    write(&to, unit.as_bytes(), 0o644)?;
     texts(root)
 }
 
-fn project() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
 fn copy(from: &Path, to: &Path, mode: u32) -> Result<(), String> {
-    let text = fs::read(from).map_err(|e| format!("{}: {e}", from.display()))?;
+    let text = fs::read(from).map_err(failed_at(from))?;
     write(to, &text, mode)
 }
 
@@ -153,11 +137,8 @@ Description: one encrypted Ethernet for containers on many hosts
 }
 
 fn write(to: &Path, text: &[u8], mode: u32) -> Result<(), String> {
-    let folder = to.parent().unwrap_or(to);
-    fs::create_dir_all(folder)
-        .and_then(|()| fs::write(to, text))
-        .and_then(|()| fs::set_permissions(to, fs::Permissions::from_mode(mode)))
-        .map_err(|e| format!("{}: {e}", to.display()))
+    write_file(to, text)?;
+    fs::set_permissions(to, fs::Permissions::from_mode(mode)).map_err(failed_at(to))
 }
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

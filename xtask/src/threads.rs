@@ -2,11 +2,12 @@
 //!
 //! All hosts and streams share this machine, so the curve rises only as long as there are idle processors.
 
+use std::path::PathBuf;
 use std::process::Command;
-use std::thread;
 
 use crate::debian::finish;
-use crate::{built, cargo, install_packages, iperf, needs_namespaces, run};
+use crate::step::cargo;
+use crate::{built, in_parallel, install_packages, iperf, needs_namespaces};
 
 const THREADS: [&str; 4] = ["1", "2", "4", "8"];
 /// The other hosts' containers.
@@ -17,7 +18,7 @@ const ROUNDS: usize = 3;
 pub(crate) fn measure() -> Result<(), String> {
     needs_namespaces()?;
     install_packages(&[("iperf3", "iperf3")])?;
-    run(cargo("build", "build --release --locked"))?;
+    cargo("build", "build --release --locked").run()?;
     let mut rows = THREADS.map(|threads| (threads, Vec::new(), Vec::new()));
     for _ in 0..ROUNDS {
         for (threads, sent, received) in &mut rows {
@@ -28,18 +29,15 @@ pub(crate) fn measure() -> Result<(), String> {
     }
     println!("| `--threads` | sent, Gbit/s | received, Gbit/s |\n| --- | --- | --- |");
     for (threads, sent, received) in rows {
-        println!(
-            "| {threads} | {:.1} | {:.1} |",
-            median(sent),
-            median(received)
-        );
+        let (sent, received) = (median(sent), median(received));
+        println!("| {threads} | {sent:.1} | {received:.1} |");
     }
     Ok(())
 }
 
 /// Five hosts with a container each. They go with this value.
 struct Lab {
-    program: String,
+    program: PathBuf,
 }
 
 impl Lab {
@@ -62,22 +60,15 @@ impl Lab {
 
     /// Gbit/s of one stream between the first container and each of the others, together.
     fn throughput(&self, options: &[&str]) -> Result<f64, String> {
-        let stream = |other| {
+        let rates = in_parallel(OTHERS, |other| {
             self.run(
                 "exec",
                 &[other, "--", "sh", "-c", "iperf3 -s -1 -D; sleep 0.5"],
             )?;
             let client = ["c1", "--", "iperf3", "-f", "m", "-O1", "-t3", "-c", other];
             iperf::received(&self.run("exec", &[&client, options].concat())?)
-        };
-        thread::scope(|scope| {
-            let streams = OTHERS.map(|other| scope.spawn(move || stream(other)));
-            let rates = streams.map(|one| one.join().map_err(|_| "a thread ended".to_owned())?);
-            rates
-                .into_iter()
-                .sum::<Result<f64, String>>()
-                .map(|sum| sum / 1000.0)
-        })
+        })?;
+        Ok(rates.iter().sum::<f64>() / 1000.0)
     }
 }
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
 
 use crate::debian::{self, finish};
+use crate::{failed_at, in_parallel, lock, write_file};
 
 /// What a machine starts from. Made once for each release and kept.
 #[derive(Debug, Clone)]
@@ -19,22 +19,11 @@ pub(super) struct Image {
 /// Makes the images of these releases that are not there, all at the same time: each takes minutes.
 pub(super) fn make(suites: &[&str]) -> Result<(), String> {
     // Somebody else may be making them.
-    let lock = debian::cache("machines")?.join("lock");
-    let lock = fs::File::create(lock).and_then(|lock| lock.lock().map(|()| lock));
-    let _lock = lock.map_err(|error| error.to_string())?;
+    let _lock = lock(&debian::cache("machines")?.join("lock"))?;
     // All have the same key.
     key()?;
     let suites: BTreeSet<&str> = suites.iter().copied().collect();
-    thread::scope(|scope| {
-        let making = suites
-            .into_iter()
-            .map(|suite| scope.spawn(move || image(suite)));
-        let making: Vec<_> = making.collect();
-        making.into_iter().try_for_each(|one| {
-            let made = one.join().map_err(|_| "a thread ended".to_owned())?;
-            made.map(drop)
-        })
-    })
+    in_parallel(suites, image).map(drop)
 }
 
 /// The image of a release, which is made if it is not there.
@@ -56,7 +45,7 @@ pub(super) fn image(suite: &str) -> Result<Image, String> {
     let made = install(suite, &root)
         .and_then(|()| set_up(&root))
         .and_then(|()| pack(&root, &image));
-    let removed = fs::remove_dir_all(&root).map_err(|e| format!("{}: {e}", root.display()));
+    let removed = fs::remove_dir_all(&root).map_err(failed_at(&root));
     made.and(removed).map(|()| image)
 }
 
@@ -92,15 +81,9 @@ fn install(suite: &str, root: &Path) -> Result<(), String> {
 
 /// What makes it a machine of ours: the key, the others' names, an address by the number of its card.
 fn set_up(root: &Path) -> Result<(), String> {
-    let write = |path: &str, text: &str| {
-        let path = root.join(path);
-        let folder = path.parent().unwrap_or(root);
-        fs::create_dir_all(folder)
-            .and_then(|()| fs::write(&path, text))
-            .map_err(|e| format!("{}: {e}", path.display()))
-    };
+    let write = |path: &str, text: &str| write_file(&root.join(path), text);
     let public = key()?.with_extension("pub");
-    let public = fs::read_to_string(&public).map_err(|e| format!("{}: {e}", public.display()))?;
+    let public = fs::read_to_string(&public).map_err(failed_at(&public))?;
     write("root/.ssh/authorized_keys", &public)?;
     let hosts = (1..=9).map(|n| format!("{} h{n}\n", address(n)));
     write(
@@ -140,15 +123,15 @@ fn pack(root: &Path, image: &Image) -> Result<(), String> {
         };
         let from = boot.flatten().map(|entry| entry.path()).find(is_it);
         let from = from.ok_or_else(|| format!("there is no {name} in the image"))?;
-        fs::copy(&from, to).map_err(|e| format!("{}: {e}", to.display()))?;
+        fs::copy(&from, to).map_err(failed_at(to))?;
     }
     let new = image.disk.with_extension("new");
     fs::File::create(&new)
         .and_then(|file| file.set_len(DISK))
-        .map_err(|e| format!("{}: {e}", new.display()))?;
+        .map_err(failed_at(&new))?;
     let mut format = Command::new("mkfs.ext4");
     finish(format.args(["-q", "-F", "-d"]).arg(root).arg(&new))?;
-    fs::rename(&new, &image.disk).map_err(|e| format!("{}: {e}", image.disk.display()))
+    fs::rename(&new, &image.disk).map_err(failed_at(&image.disk))
 }
 
 /// Of the two programs that Debian's kernels bring to make an initrd, dracut has made one for any machine by then.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::image::{self, Image, address, mac};
 use crate::debian::finish;
-use crate::words;
+use crate::{failed_at, words};
 
 /// The switch, and the folder for what belongs to its machines. Both go with this value.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl Lan {
         remove_leftovers();
         let namespace = format!("{PREFIX}{}", std::process::id());
         let folder = std::env::temp_dir().join(&namespace);
-        fs::create_dir_all(&folder).map_err(|e| format!("{}: {e}", folder.display()))?;
+        fs::create_dir_all(&folder).map_err(failed_at(&folder))?;
         finish(Command::new("ip").args(["netns", "add", &namespace]))?;
         let lan = Self { namespace, folder };
         for line in [
@@ -72,9 +72,9 @@ fn remove_leftovers() {
 #[derive(Debug)]
 pub(super) struct Machine<'a> {
     lan: &'a Lan,
-    pub(super) name: String,
-    pub(super) suite: String,
-    number: usize,
+    name: String,
+    suite: String,
+    pub(super) number: usize,
     /// Where it is reached at present.
     pub(super) address: String,
     image: Image,
@@ -147,8 +147,7 @@ impl<'a> Machine<'a> {
 
     /// Waits until it can be told what to do.
     pub(super) fn wait_until_up(&self) -> Result<(), String> {
-        let answers = |this: &Self| this.sh("true").map(drop);
-        self.wait("it starts", BOOT, answers).map_err(|why| {
+        self.wait("it starts", BOOT, "true").map_err(|why| {
             let console = fs::read_to_string(self.file("console")).unwrap_or_default();
             let lines: Vec<&str> = console.lines().collect();
             let last = lines[lines.len().saturating_sub(10)..].join("\n");
@@ -247,17 +246,12 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// Waits until it is as it should be there; the last complaint is told if it does not come to that.
-    pub(super) fn wait(
-        &self,
-        what: &str,
-        within: Duration,
-        mut look: impl FnMut(&Self) -> Result<(), String>,
-    ) -> Result<(), String> {
+    /// Repeats a script until it succeeds; if it does not in time, its last error is reported.
+    pub(super) fn wait(&self, what: &str, within: Duration, script: &str) -> Result<(), String> {
         let begin = Instant::now();
         loop {
-            match look(self) {
-                Ok(()) => return Ok(()),
+            match self.sh(script) {
+                Ok(_) => return Ok(()),
                 Err(why) if begin.elapsed() > within => {
                     let seconds = within.as_secs();
                     return Err(format!(

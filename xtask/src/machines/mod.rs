@@ -13,7 +13,7 @@ mod stream;
 
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -22,25 +22,20 @@ use self::machine::{Lan, Machine};
 use self::readme::Readme;
 use self::stream::rate;
 use crate::debian::finish;
-use crate::{built, cargo, install_packages, is_root};
+use crate::step::cargo;
+use crate::{built, in_parallel, install_packages, is_root, project};
 
 /// Runs the steps on one machine for each of these releases, or on those that are usual.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
-    let Options {
-        short,
-        hold,
-        images,
-        steps,
-        suites,
-    } = Options::parse(args)?;
+    let options = Options::parse(args)?;
     if !is_root() {
         return Err("machines need a network of their own: run it as root".to_owned());
     }
     install_packages(NEEDS)?;
-    if images {
-        return image::make(&suites);
+    if options.images {
+        return image::make(&options.suites);
     }
-    let (build, program, least) = match short {
+    let (build, program, least) = match options.short {
         true => (
             // With any test comes the program, as all tests have it: nothing is compiled twice.
             "test --workspace --locked --no-run --test tidy",
@@ -49,20 +44,18 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         ),
         false => ("build --release --locked", "release/weft", LEAST),
     };
-    crate::run(cargo("build", build))?;
+    cargo("build", build).run()?;
     let lan = Lan::new()?;
-    let mut site = Site::new(&lan, &suites, Path::new(&built(program)?), least)?;
-    let mut done = 0;
-    for step in steps {
+    let mut site = Site::new(&lan, &options.suites, &built(program)?, least)?;
+    for step in &options.steps {
         if let Err(why) = site.take(step) {
-            if hold {
+            if options.hold {
                 site.hold(&why)?;
             }
             return Err(why);
         }
-        done += 1;
     }
-    println!("machines: {done} passed, 0 failed");
+    println!("machines: {} passed, 0 failed", options.steps.len());
     Ok(())
 }
 
@@ -102,17 +95,10 @@ impl<'a> Options<'a> {
             // Nothing can happen to what is not installed.
             steps = vec![&STEPS[0]];
             for number in chosen.split(',') {
-                let step = number
-                    .parse()
-                    .ok()
-                    .and_then(|n: usize| STEPS.get(n.checked_sub(1)?));
-                let unknown = || {
-                    format!(
-                        "--steps takes numbers from 2 to {}, not {number}",
-                        STEPS.len()
-                    )
-                };
-                steps.push(step.ok_or_else(unknown)?);
+                let last = STEPS.len();
+                let at = number.parse().ok().and_then(|n: usize| n.checked_sub(1));
+                let unknown = || format!("--steps takes numbers from 2 to {last}, not {number}");
+                steps.push(at.and_then(|at| STEPS.get(at)).ok_or_else(unknown)?);
             }
         }
         Ok(Self {
@@ -142,12 +128,12 @@ const STEPS: &[Step] = &[
     Step {
         name: "the service is restarted on all machines",
         always: true,
-        work: |site| site.restart(),
+        work: |site| site.sh_on_all("systemctl restart weft"),
     },
     Step {
         name: "Docker is restarted on all machines",
         always: false,
-        work: |site| site.restart_docker(),
+        work: |site| site.sh_on_all("systemctl restart docker"),
     },
     Step {
         name: "a machine is rebooted",
@@ -200,7 +186,6 @@ const STEPS: &[Step] = &[
 struct Site<'a> {
     machines: Vec<Machine<'a>>,
     readme: Readme,
-    project: PathBuf,
     password: String,
     /// The share of the machines' own throughput that streams between containers must have.
     least: f64,
@@ -208,24 +193,22 @@ struct Site<'a> {
 
 impl<'a> Site<'a> {
     fn new(lan: &'a Lan, suites: &[&str], weft: &Path, least: f64) -> Result<Self, String> {
-        let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         image::make(suites)?;
         let machines = suites.iter().enumerate();
         let machines = machines.map(|(at, suite)| Machine::new(lan, at + 1, suite));
         let mut site = Self {
             machines: machines.collect::<Result<_, _>>()?,
-            readme: Readme::read(&project)?,
+            readme: Readme::read()?,
             password: finish(Command::new(weft).arg("password"))?
                 .trim()
                 .to_owned(),
-            project,
             least,
         };
         site.start(0..suites.len())?;
         let program = lan.folder.join("weft");
         let mut strip = Command::new("strip");
         finish(strip.arg("-o").arg(&program).arg(weft))?;
-        site.on_all(|site, machine| site.prepare(machine, &program))?;
+        site.on_all(|machine| Self::prepare(machine, &program))?;
         Ok(site)
     }
 
@@ -253,25 +236,16 @@ impl<'a> Site<'a> {
         Ok(())
     }
 
-    /// Does something on all machines at once; the first complaint is the answer.
-    fn on_all(
+    /// Does something on all machines at once, and returns the first error.
+    fn on_all<R: Send>(
         &self,
-        work: impl Fn(&Self, &Machine<'a>) -> Result<(), String> + Sync,
+        work: impl Fn(&Machine<'a>) -> Result<R, String> + Sync,
     ) -> Result<(), String> {
-        let done = thread::scope(|scope| {
-            let work = &work;
-            let running: Vec<_> = self
-                .machines
-                .iter()
-                .map(|machine| scope.spawn(move || work(self, machine)))
-                .collect();
-            running
-                .into_iter()
-                .map(|one| one.join())
-                .collect::<Vec<_>>()
-        });
-        done.into_iter()
-            .try_for_each(|one| one.map_err(|_| "a thread ended".to_owned())?)
+        in_parallel(&self.machines, work).map(drop)
+    }
+
+    fn sh_on_all(&self, script: &str) -> Result<(), String> {
+        self.on_all(|machine| machine.sh(script))
     }
 
     /// Switches machines on and waits until they are up.
@@ -285,13 +259,13 @@ impl<'a> Site<'a> {
     }
 
     /// What a reader has before the first command of README: the built project, and an image called `alpine`.
-    fn prepare(&self, machine: &Machine<'_>, program: &Path) -> Result<(), String> {
+    fn prepare(machine: &Machine<'_>, program: &Path) -> Result<(), String> {
         // Docker has to kill containers that ignore SIGTERM, and gives itself 15 s for all. If it is not done by then,
         // release 20.10 cannot start them again ("task already exists").
         machine.sh("mkdir -p /etc/docker && echo '{\"shutdown-timeout\": 120}' > /etc/docker/daemon.json && systemctl reload docker")?;
         machine.sh("mkdir -p weft/target/release")?;
         machine.put(program, "weft/target/release/weft")?;
-        machine.put(&self.project.join("dist"), "weft/")?;
+        machine.put(&project().join("dist"), "weft/")?;
         machine.sh("mkdir -p alpine/bin alpine/etc && cp /bin/busybox alpine/bin && \
                     for name in $(busybox --list); do [ $name = busybox ] || ln -s busybox alpine/bin/$name; done && \
                     tar -C alpine -c . | docker import - alpine && rm -r alpine")?;
@@ -300,7 +274,7 @@ impl<'a> Site<'a> {
 
     /// Runs commands of README on a machine, in the project's folder, with the hosts' names filled in.
     fn by_readme(&self, machine: &Machine<'_>, with: &str) -> Result<String, String> {
-        let number = machine.name.trim_start_matches('h');
+        let number = machine.number;
         let commands = self.readme.commands(with)?;
         let commands = commands
             .replace("HOST1", "h1")
@@ -313,26 +287,17 @@ impl<'a> Site<'a> {
     }
 
     fn install(&mut self) -> Result<(), String> {
-        self.on_all(|site, machine| {
-            site.by_readme(machine, "systemctl enable --now weft")?;
+        self.on_all(|machine| {
+            self.by_readme(machine, "systemctl enable --now weft")?;
             // Machines that are all open would reach each other too.
             machine.sh("weft report --format '{{router.encryption}}' | grep -x enabled")?;
             machine.sh("stat -c %a /etc/default/weft | grep -x 600")?;
-            site.by_readme(machine, "weft setup docker")?;
-            let number = machine.name.trim_start_matches('h');
+            self.by_readme(machine, "weft setup docker")?;
+            let number = machine.number;
             // What people rely on after a reboot.
             machine.sh(&format!("docker update --restart=always app{number}"))?;
-            machine.sh(&format!("docker run -d --restart=always --net weft $(weft dns-args) --name db{number} alpine tail -f /dev/null"))?;
-            Ok(())
+            machine.sh(&format!("docker run -d --restart=always --net weft $(weft dns-args) --name db{number} alpine tail -f /dev/null"))
         })
-    }
-
-    fn restart(&mut self) -> Result<(), String> {
-        self.on_all(|_, machine| machine.sh("systemctl restart weft").map(drop))
-    }
-
-    fn restart_docker(&mut self) -> Result<(), String> {
-        self.on_all(|_, machine| machine.sh("systemctl restart docker").map(drop))
     }
 
     fn reboot(&mut self) -> Result<(), String> {
@@ -343,18 +308,13 @@ impl<'a> Site<'a> {
 
     /// The ports that README names are open on one machine, and nothing else.
     fn firewall(&mut self) -> Result<(), String> {
-        let ports = ["22/tcp", "6783/tcp", "6783/udp"];
-        let allow: String = ports
-            .iter()
-            .map(|port| format!("ufw allow {port}; "))
-            .collect();
-        self.machines[0]
-            .sh(&format!("{allow} ufw --force enable"))
-            .map(drop)
+        let allow = "ufw allow 22/tcp; ufw allow 6783/tcp; ufw allow 6783/udp; ";
+        self.machines[0].sh(&format!("{allow} ufw --force enable"))?;
+        Ok(())
     }
 
     fn power_cut(&mut self) -> Result<(), String> {
-        self.on_all(|_, machine| machine.sh("sync").map(drop))?;
+        self.sh_on_all("sync")?;
         self.machines.iter_mut().for_each(Machine::cut);
         let last = self.machines.len() - 1;
         self.start(last..last + 1)?;
@@ -371,25 +331,21 @@ impl<'a> Site<'a> {
         machine.address.clone_from(&after);
         machine.forget_connection();
         machine.sh(&format!("ip addr del {before}/24 dev eth0"))?;
-        self.on_all(|_, machine| {
-            machine
-                .sh(&format!("sed -i 's/^{before} /{after} /' /etc/hosts"))
-                .map(drop)
-        })
+        self.sh_on_all(&format!("sed -i 's/^{before} /{after} /' /etc/hosts"))
     }
 
     /// Each kernel has to hold back what no rule allows, on the host and between hosts, and each `nft` to say so.
     fn policy(&mut self) -> Result<(), String> {
         let shut = r#"echo '{ "metadata": { "name": "shut" }, "spec": {} }' | weft policy apply -"#;
         self.machines[0].sh(shut)?;
-        self.on_all(|_, machine| {
-            let number = machine.name.trim_start_matches('h');
-            let other = if number == "1" { "2" } else { "1" };
+        self.on_all(|machine| {
+            let number = machine.number;
+            let other = if number == 1 { 2 } else { 1 };
             let look = format!(
                 "for to in app{number} db{other}; do ! docker exec db{number} ping -c 1 -W 2 $to || exit 1; done; \
                  weft policy denied | grep 'ingress of default/shut'"
             );
-            machine.wait("containers are shut", BOOTED, |machine| machine.sh(&look).map(drop))
+            machine.wait("containers are shut", BOOTED, &look)
         })?;
         self.machines[1].sh("weft policy remove shut").map(drop)
     }
@@ -401,15 +357,15 @@ impl<'a> Site<'a> {
             .flat_map(|n| [format!("db{n}"), format!("app{n}")])
             .collect();
         let names = names.join(" ");
-        self.on_all(|_, machine| {
-            let number = machine.name.trim_start_matches('h');
+        self.on_all(|machine| {
+            let number = machine.number;
             // The containers of one machine at a time, which ask for all names.
             let look = format!(
                 "for from in db{number} app{number}; do docker exec $from sh -c \
                  'for to in {names}; do ping -c 1 -W 3 $to >/dev/null || {{ echo \"'$from' does not reach $to\"; exit 1; }}; done' \
                  || {{ docker ps -a --format '{{{{.Names}}}} {{{{.Status}}}}'; weft status | grep -i warning; journalctl -q --no-pager -u docker -u weft -n 400 | grep -i error | tail -n 5; exit 1; }}; done"
             );
-            machine.wait("all containers reach each other by name", SOON, |machine| machine.sh(&look).map(drop))
+            machine.wait("all containers reach each other by name", SOON, &look)
         })?;
         let address = self.machines[1].sh(
             "docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' db2",

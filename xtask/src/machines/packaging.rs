@@ -1,10 +1,7 @@
 //! The steps in which an image or the package takes the place of the service that was installed by hand.
 
-use std::path::Path;
-
-use super::machine::Machine;
 use super::{BOOTED, Site};
-use crate::package;
+use crate::{package, project};
 
 /// By these words README's commands for the image are found.
 const RUN_IMAGE: &str = "docker run -d --name weft ";
@@ -15,7 +12,7 @@ impl Site<'_> {
     /// On the newest machine the router runs as a container from here on.
     pub(super) fn image(&mut self) -> Result<(), String> {
         let last = self.machines.last().ok_or("there are no machines")?;
-        last.put(&self.project.join("Dockerfile"), "weft/")?;
+        last.put(&project().join("Dockerfile"), "weft/")?;
         // The image that the Dockerfile begins with, of the machine's own files: no registry is there.
         // Without Docker's own programs, which an emulated processor takes minutes to hash.
         last.sh("tar -C / -c --exclude 'usr/*bin/docker*' --exclude 'usr/bin/containerd*' --exclude usr/bin/ctr \
@@ -29,7 +26,7 @@ impl Site<'_> {
     pub(super) fn scratch_image(&mut self) -> Result<(), String> {
         let last = self.machines.last().ok_or("there are no machines")?;
         last.sh("mkdir -p weft/target/host/dist")?;
-        last.put(Path::new(&package::program()?), "weft/target/host/dist/")?;
+        last.put(&package::program()?, "weft/target/host/dist/")?;
         last.sh("docker rm -f weft && iptables -F DOCKER-USER")?;
         let commands = self.readme.commands(RUN_IMAGE)?.replace("HOST1", "h1");
         let commands = commands.replace("docker build", "docker build -f dist/scratch.Dockerfile");
@@ -37,11 +34,8 @@ impl Site<'_> {
             "cd weft; export WEFT_PASSWORD={}; {commands}",
             self.password
         ))?;
-        last.wait("weft's rule is back", BOOTED, |machine| {
-            machine
-                .sh("iptables -S DOCKER-USER | grep -w weft")
-                .map(drop)
-        })?;
+        let has_rule = "iptables -S DOCKER-USER | grep -w weft";
+        last.wait("weft's rule is back", BOOTED, has_rule)?;
         let bytes = last.sh("docker save weft | wc -c; docker save weft | gzip | wc -c")?;
         println!(
             "== its bytes, plain and compressed: {}",
@@ -66,8 +60,7 @@ impl Site<'_> {
         let runs = "test \"$(readlink /proc/$(systemctl show -P MainPID weft)/exe)\" = /usr/bin/weft \
                     || { systemctl status weft; exit 1; }";
         let what = "the service runs the package's program";
-        let looked = |machine: &Machine<'_>| machine.sh(runs).map(drop);
-        self.machines[0].wait(what, BOOTED, looked)
+        self.machines[0].wait(what, BOOTED, runs)
     }
 
     /// Docker and the containers of weft's runtime go on without weft, and the host is in its network again with it.

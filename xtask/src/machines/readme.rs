@@ -1,29 +1,24 @@
 //! The commands of README.md, as a reader would copy them.
 
 use std::fs;
-use std::path::Path;
+
+use crate::{failed_at, project};
 
 /// README.md's blocks of commands.
 #[derive(Debug)]
-pub(super) struct Readme {
-    blocks: Vec<String>,
-}
+pub(super) struct Readme(Vec<String>);
 
 impl Readme {
-    pub(super) fn read(project: &Path) -> Result<Self, String> {
-        let path = project.join("README.md");
-        let text = fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
-        Ok(Self {
-            blocks: blocks(&text),
-        })
+    pub(super) fn read() -> Result<Self, String> {
+        let path = project().join("README.md");
+        let text = fs::read_to_string(&path).map_err(failed_at(&path))?;
+        Ok(Self(blocks(&text)))
     }
 
     /// The block that has these words.
-    pub(super) fn commands(&self, with: &str) -> Result<String, String> {
-        let found = self.blocks.iter().find(|block| block.contains(with));
-        found
-            .cloned()
-            .ok_or_else(|| format!("README.md has no commands with `{with}`"))
+    pub(super) fn commands(&self, with: &str) -> Result<&String, String> {
+        let found = self.0.iter().find(|block| block.contains(with));
+        found.ok_or_else(|| format!("README.md has no commands with `{with}`"))
     }
 }
 

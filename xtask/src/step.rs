@@ -1,0 +1,81 @@
+//! One step of a task: a command that is announced by name and then run in the project's folder.
+
+use std::ffi::OsStr;
+use std::io::{self, BufRead, BufReader};
+use std::process::{Command, ExitStatus, Stdio};
+use std::time::Instant;
+
+use crate::{command, words};
+
+/// A command, and what it is called in the output.
+#[must_use]
+pub(crate) struct Step {
+    name: &'static str,
+    command: Command,
+}
+
+/// A step that runs cargo with these arguments, which are separated by spaces.
+pub(crate) fn cargo(name: &'static str, args: &str) -> Step {
+    Step::new(name, "cargo").args(args.split_whitespace())
+}
+
+impl Step {
+    pub(crate) fn new(name: &'static str, program: impl AsRef<OsStr>) -> Self {
+        let command = command(program);
+        Self { name, command }
+    }
+
+    pub(crate) fn args(mut self, args: impl IntoIterator<Item: AsRef<OsStr>>) -> Self {
+        self.command.args(args);
+        self
+    }
+
+    pub(crate) fn env(mut self, name: &str, value: impl AsRef<OsStr>) -> Self {
+        self.command.env(name, value);
+        self
+    }
+
+    /// Runs it and prints how long it took.
+    pub(crate) fn run(self) -> Result<(), String> {
+        let (name, started) = (self.name, Instant::now());
+        let done = self.run_untimed();
+        println!("== {name}: {:.0} s", started.elapsed().as_secs_f64());
+        done
+    }
+
+    /// Runs it and prints nothing afterwards, so that its own summary is the last line.
+    pub(crate) fn run_untimed(mut self) -> Result<(), String> {
+        self.run_with(Command::status)
+    }
+
+    /// Runs a measurement and returns the number of checks that its last line reports.
+    pub(crate) fn count_checks(mut self) -> Result<u64, String> {
+        let mut last = String::new();
+        self.run_with(|command| {
+            let mut child = command.stdout(Stdio::piped()).spawn()?;
+            if let Some(output) = child.stdout.take() {
+                for line in BufReader::new(output).lines() {
+                    last = line?;
+                    println!("{last}");
+                }
+            }
+            child.wait()
+        })?;
+        let words: Vec<&str> = last.split_whitespace().collect();
+        let count = words.windows(2).find(|pair| matches!(pair, [_, "checks,"]));
+        let count = count.and_then(|pair| pair.first()?.parse().ok());
+        count.ok_or_else(|| format!("{} does not say what it checked", self.name))
+    }
+
+    fn run_with(
+        &mut self,
+        run: impl FnOnce(&mut Command) -> io::Result<ExitStatus>,
+    ) -> Result<(), String> {
+        println!("== {}: {}", self.name, words(&self.command));
+        match run(&mut self.command) {
+            Ok(status) if status.success() => Ok(()),
+            Ok(status) => Err(format!("{} failed ({status})", self.name)),
+            Err(e) => Err(format!("{}: {e}", self.command.get_program().display())),
+        }
+    }
+}
