@@ -28,10 +28,10 @@ use weft_api::policy::{FormerLabels, SetLabels};
 use weft_kubernetes::{
     Account, ApiError, Client, Namespace, NetworkPolicy, Node, Pod, Times, Update, reflect,
 };
+use weft_net::executor;
 use weft_policy::Labels;
 
 use crate::event::{Failure, Input, Reply, Request};
-use crate::executor;
 pub(crate) use departed::departed;
 pub(crate) use pod::PodRef;
 use view::Mirrored;

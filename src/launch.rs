@@ -20,12 +20,12 @@ use weft_api::Report;
 use weft_api::client::Client;
 use weft_cli::launch::{LogFormat, Password};
 use weft_cli::{GlobalArgs, LaunchArgs, exit};
+use weft_net::executor::block_on;
 use weft_router::Target;
 use weft_wire::{PeerName, PeerUid};
 
 use crate::config::{Config, Run};
 use crate::docker_sockets::DockerSockets;
-use crate::executor::block_on;
 use crate::log::{self, Log};
 use crate::program::{ReadAgain, hide_password, same_again};
 use crate::start::{self, AlreadyRunning};

@@ -7,7 +7,6 @@
 //! | `config` | the arguments, parsed into meaning |
 //! | `node` | owns every machine; the event loop |
 //! | `event` | what wakes the node, what may be asked of it |
-//! | `executor` | a thread's tokio runtime |
 //! | `survey` | the answers of other hosts, waited for |
 //! | `streams` | TCP under the control connections |
 //! | `host` | bridge, TAP, addresses |
@@ -34,7 +33,6 @@ mod config;
 mod convert;
 mod docker_sockets;
 mod event;
-mod executor;
 mod host;
 mod http;
 mod kubernetes;

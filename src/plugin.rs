@@ -33,12 +33,13 @@ use weft_api::Client;
 use weft_cli::launch::{HostArgs, LogLevel};
 use weft_cli::typed::{self, DEFAULT_PLUGIN_SOCKET};
 use weft_cli::weave_name;
+use weft_net::executor;
 use weft_plugin::network::{self, Plugin, Role};
 use weft_plugin::proxy::own_socket;
 use weft_plugin::watch;
 
+use crate::log;
 use crate::program::companion;
-use crate::{executor, log};
 
 /// Serve Docker's network plugin `weft`
 ///

@@ -21,6 +21,7 @@ use weft_api::Client;
 use weft_cli::launch::{HostArgs, LogLevel};
 use weft_cli::weave::ProxyFlags;
 use weft_cli::{GlobalArgs, ProxyArgs};
+use weft_net::executor;
 use weft_plugin::proxy::held_socket::HeldSocket;
 use weft_plugin::proxy::place::{self, Place};
 use weft_plugin::proxy::{
@@ -28,8 +29,8 @@ use weft_plugin::proxy::{
 };
 use weft_plugin::runtime::late::is_any_left;
 
+use crate::log;
 use crate::program::companion;
-use crate::{executor, log};
 
 /// Runs `weft proxy` until it is told to end.
 ///

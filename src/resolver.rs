@@ -31,6 +31,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use weft_dns::NameTable;
 use weft_net::NetlinkError;
+use weft_net::executor;
 
 pub(crate) use self::address_networks::AddressNetworks;
 pub(crate) use self::outcome::Outcome;
@@ -38,7 +39,6 @@ use self::places::{Found, Places};
 pub(crate) use self::places::{Plan, Reach};
 use self::service::{MAX_MESSAGE, Service, read_message, write_message};
 use crate::config::DnsConfig;
-use crate::executor;
 
 /// The running service; it ends when this is dropped.
 #[derive(Debug)]

@@ -21,6 +21,7 @@ use weft_cli::launch::Password;
 use weft_dns::NameTable;
 use weft_gossip::Entry;
 use weft_ipam::{Pools, PoolsConfig, Rules, Times};
+use weft_net::executor;
 use weft_peer::{Macs, Peer, Settings};
 use weft_router::networks::Networks;
 use weft_router::{Identity, Psk, Router, Target};
@@ -42,7 +43,7 @@ use crate::runtime_files::RuntimeFiles;
 use crate::state::{Launched, Links, PoolState, State, StateError, Store, Writer};
 use crate::status_page::flows::RecentFlows;
 use crate::vxlan::HostVxlan;
-use crate::{executor, http, log, plugin, proxy, run, status_page, streams};
+use crate::{http, log, plugin, proxy, run, status_page, streams};
 use weft_dataplane::{DataPlane, Forwarding};
 
 /// Inputs that may wait for the node; a sender waits when there are more.

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use weft_api::report::{Encryption, Router, TargetStatus};
 use weft_api::{Called, Client, Report};
+use weft_net::executor::block_on;
 
 use crate::{GlobalArgs, Output};
 
@@ -12,13 +13,9 @@ pub const OPEN: &str = "no password: anybody who reaches this port can join. `we
 
 /// Says on standard error how a router that was just started does, and how other hosts join it.
 pub fn greet(global: &GlobalArgs) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let Ok(runtime) = runtime else { return };
     let client = Client::new(&global.socket);
     // A router that ends meanwhile has said why in its log.
-    if let Ok(report) = runtime.block_on(until(&client, ANSWER_TIMEOUT, is_answered)) {
+    if let Ok(Ok(report)) = block_on(until(&client, ANSWER_TIMEOUT, is_answered)) {
         let mut output = Output::new(global.json);
         words(&report).iter().for_each(|line| output.note(line));
     }

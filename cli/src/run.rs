@@ -34,10 +34,7 @@ pub fn run(command: ClientCommand, global: &GlobalArgs) -> ExitCode {
         client: Client::new(&global.socket),
         output: Output::new(global.json),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let code = match runtime {
+    let code = match weft_net::executor::new() {
         Ok(runtime) => runtime.block_on(caller.run(command)),
         Err(error) => caller.failed(&anyhow::Error::from(error).context("cannot start")),
     };

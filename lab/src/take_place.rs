@@ -75,10 +75,7 @@ fn set_up(place: Place, layout: Layout) -> Result<()> {
     weft_net::mounts::mount_sys()?;
     sandbox::set_hostname(&place.to_string())?;
     // For netlink. It starts no thread, which would be in the way of making namespaces.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start a runtime")?;
+    let runtime = weft_net::executor::new().context("cannot start a runtime")?;
     match place {
         Place::Lan => runtime.block_on(lan::set_up(layout)),
         Place::Host(number) => runtime.block_on(host::set_up(number, layout)),

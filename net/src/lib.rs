@@ -20,6 +20,7 @@
 //! * [`masquerade`]: address translation for an exposed host; [`ruleset`]: a table of rules that stays as it is ordered;
 //!   [`container_rules`]: the same in containers.
 //! * [`sandbox`]: processes in namespaces of their own, for `weft lab`.
+//! * [`executor`]: a thread's tokio runtime.
 //!
 //! Invariant: this is the only crate with `unsafe`, and in it only the files that say so.
 #![deny(unsafe_op_in_unsafe_fn)]
@@ -34,6 +35,7 @@ pub mod bridge_link;
 mod capability;
 pub mod container_rules;
 pub mod datagrams;
+pub mod executor;
 pub mod fdb;
 pub mod forward;
 pub mod gateway;

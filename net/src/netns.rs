@@ -175,10 +175,7 @@ where
 
 /// The new thread begins in the namespace of the one that started it.
 fn in_both<T>(ns: &NetNs, f: impl AsyncFnOnce(Netlink, Netlink) -> T) -> Result<T, EnterError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(EnterError::Thread)?;
+    let runtime = crate::executor::new().map_err(EnterError::Thread)?;
     runtime.block_on(async {
         let here = Netlink::new()?;
         ns.enter().map_err(EnterError::Enter)?;

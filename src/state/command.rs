@@ -9,11 +9,11 @@ use tokio::time::timeout;
 use weft_api::Client;
 use weft_cli::typed::DEFAULT_STATE_DIR;
 use weft_cli::{GlobalArgs, Output};
+use weft_net::executor::block_on;
 
 use super::draft::{self, LeaveOut, Nicknames};
 use super::store::{look, parse};
 use super::{State, StateError, Store, check, editor};
-use crate::executor::block_on;
 use crate::run::unix_seconds;
 
 /// How long a router may take to say what peers are called.

@@ -11,8 +11,7 @@ use tokio::time::sleep;
 use weft_api::Client;
 use weft_cli::watch::{FlowRecord, WatchArgs, watch};
 use weft_cli::with_causes;
-
-use crate::executor;
+use weft_net::executor;
 
 /// How many are kept: `ROWS` in the page.
 const MAX_FLOWS: usize = 200;

@@ -18,12 +18,13 @@ mod failure;
 pub mod netavark;
 pub mod setup;
 
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::json;
 use weft_api::Client;
+use weft_net::executor::block_on;
 
 use config::{Call, Config, VERSIONS, variable};
 use failure::Failure;
@@ -44,7 +45,7 @@ pub fn run() -> ExitCode {
     let mut text = String::new();
     let read = std::io::stdin().take(MAX_CONFIG).read_to_string(&mut text);
     let answer = read
-        .and_then(|_| blocking(answer_to(&text)))
+        .and_then(|_| block_on(answer_to(&text)))
         .unwrap_or_else(|error| Err(Failure::io(&error)));
     let (printed, code) = match answer {
         Ok(answer) => (answer, ExitCode::SUCCESS),
@@ -86,13 +87,6 @@ async fn answer_to(text: &str) -> Result<String, Failure> {
         _ => return Err(Failure::variable("CNI_COMMAND", "is none that weft knows")),
     }
     Ok(String::new())
-}
-
-fn blocking<T>(work: impl Future<Output = T>) -> io::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    Ok(runtime?.block_on(work))
 }
 
 /// Says what went wrong beside the answer; engines log it.

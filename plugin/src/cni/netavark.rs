@@ -16,11 +16,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use weft_api::{Cidr, Client};
+use weft_net::executor::block_on;
 use weft_wire::NetworkKey;
 
 use super::config::{Call, Config};
 use super::failure::Failure;
-use super::{add, blocking, del};
+use super::{add, del};
 use crate::network::NetworkOptions;
 
 /// The longest question that is read, in bytes.
@@ -149,7 +150,7 @@ fn setup(text: &str, netns: &str) -> Result<Value, String> {
     }
     let (config, call) = question.in_words_of_cni(netns)?;
     let client = Client::new(&config.socket);
-    let made = blocking(async {
+    let made = block_on(async {
         del::free_leftovers(&client).await;
         add::add(&client, &config, &call).await
     });
@@ -171,7 +172,7 @@ fn teardown(text: &str, netns: &str) -> Result<Value, String> {
     let question: Question = serde_json::from_str(text).map_err(|error| error.to_string())?;
     let (config, call) = question.in_words_of_cni(netns)?;
     let client = Client::new(&config.socket);
-    let done = blocking(del::del(&client, &call));
+    let done = block_on(del::del(&client, &call));
     done.map(|()| Value::Null)
         .map_err(|error| error.to_string())
 }

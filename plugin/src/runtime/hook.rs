@@ -44,10 +44,7 @@ fn try_run(arguments: &[OsString]) -> anyhow::Result<()> {
         .next()
         .map_or(Path::new(routes::DEFAULT_SOCKET), Path::new);
     let client = Client::new(socket);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.map_err(|error| anyhow!("cannot start: {error}"))?;
+    let runtime = weft_net::executor::new().map_err(|error| anyhow!("cannot start: {error}"))?;
     match which {
         Some(ATTACH) => runtime.block_on(attach(&client, state()?)),
         Some(FREE) => runtime.block_on(free(&client, state()?)),

@@ -5,11 +5,11 @@ use std::io;
 use tokio::runtime::{Builder, Runtime};
 
 /// A runtime with timers and sockets, whose tasks all run on the thread that drives it.
-pub(crate) fn new() -> io::Result<Runtime> {
+pub fn new() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
 
 /// Runs a future to its end on a new runtime.
-pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
+pub fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
     Ok(new()?.block_on(work))
 }
