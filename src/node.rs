@@ -41,7 +41,6 @@ mod survivors;
 mod watchdog;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -56,7 +55,6 @@ use weft_peer::{Key, Peer};
 use weft_plugin::attach::HOST_PREFIX;
 use weft_router::ConnId;
 use weft_router::networks::Networks;
-use weft_router::session::SendSession;
 use weft_wire::{Nickname, PeerName};
 
 use crate::config::Config;
@@ -86,7 +84,7 @@ use requests::Waiting;
 use services::Services;
 use survey::Surveys;
 use watchdog::Turns;
-use weft_dataplane::{Activity, DataPlane, GotResponse, Report, Sighting};
+use weft_dataplane::{Activity, DataPlane, Egress, GotResponse, Report, Sighting};
 
 /// How often MACs are aged and the report's slow parts are looked at.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
@@ -139,7 +137,7 @@ pub(crate) struct Node {
 #[derive(Default)]
 struct Mesh {
     /// Keys to seal with towards each connection.
-    sessions: BTreeMap<ConnId, Session>,
+    sessions: BTreeMap<ConnId, Egress>,
     /// What goes on on each connection.
     activity: BTreeMap<ConnId, Arc<Activity>>,
     /// What is sent to each peer, if it matters.
@@ -152,18 +150,6 @@ struct Mesh {
     terminations: u64,
     /// The forwarding snapshot is not how the host is any more.
     stale: bool,
-}
-
-/// The sending half of one connection's session.
-struct Session {
-    peer: PeerName,
-    send: Arc<SendSession>,
-    remote: SocketAddr,
-    /// Bytes of the longest datagram that goes there.
-    limit: u16,
-    /// Whether it joins packets that come in pieces.
-    joins: bool,
-    activity: Arc<Activity>,
 }
 
 /// The parts a node is put together from.

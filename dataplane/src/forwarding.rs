@@ -24,6 +24,7 @@ pub type ByPeer<T> = HashMap<PeerName, T, RandomState>;
 pub type Taps = BTreeMap<Network, Arc<Tap>>;
 
 /// What is sent to one neighbour by.
+#[derive(Clone)]
 pub struct Egress {
     /// Its connection.
     pub conn: ConnId,

@@ -12,9 +12,9 @@ use weft_router::{ConnId, Event as RouterEvent};
 use weft_wire::PeerName;
 use weft_wire::control::{RefusalReason, SessionKey};
 
-use super::{Node, Session};
+use super::Node;
 use crate::convert;
-use weft_dataplane::{Activity, Receiver};
+use weft_dataplane::{Activity, Egress, Receiver};
 
 impl Node {
     /// Carries out effects until there are none, then puts a fresh forwarding snapshot in place if one is due.
@@ -111,17 +111,16 @@ impl Node {
                 limit,
                 joins,
             } => {
-                let send = Arc::new(SendSession::new(key.suite, &key.key, key.receiver));
-                let activity = self.activity(conn);
-                let session = Session {
+                let egress = Egress {
+                    conn,
                     peer,
-                    send,
+                    session: Arc::new(SendSession::new(key.suite, &key.key, key.receiver)),
                     remote,
-                    limit,
+                    limit: limit.into(),
                     joins,
-                    activity,
+                    activity: self.activity(conn),
                 };
-                self.mesh.sessions.insert(conn, session);
+                self.mesh.sessions.insert(conn, egress);
                 self.mesh.stale = true;
             }
             RouterEvent::InstallReceive { conn, peer, key } => {
@@ -129,15 +128,15 @@ impl Node {
             }
             RouterEvent::RetireReceive { receiver } => self.data.retire(receiver),
             RouterEvent::Remote { conn, addr, .. } => {
-                if let Some(session) = self.mesh.sessions.get_mut(&conn) {
-                    session.remote = addr;
+                if let Some(egress) = self.mesh.sessions.get_mut(&conn) {
+                    egress.remote = addr;
                     self.mesh.stale = true;
                 }
             }
             RouterEvent::SendHeartbeat { conn, heartbeat } => {
-                if let Some(session) = self.mesh.sessions.get(&conn) {
+                if let Some(egress) = self.mesh.sessions.get(&conn) {
                     self.data
-                        .send_heartbeat(&session.send, session.remote, heartbeat);
+                        .send_heartbeat(&egress.session, egress.remote, heartbeat);
                 }
             }
             RouterEvent::PunchHole {
@@ -145,20 +144,20 @@ impl Node {
                 to,
                 heartbeat,
             } => {
-                if let Some(session) = self.mesh.sessions.get(&conn) {
-                    self.data.send_heartbeat(&session.send, to, heartbeat);
+                if let Some(egress) = self.mesh.sessions.get(&conn) {
+                    self.data.send_heartbeat(&egress.session, to, heartbeat);
                 }
             }
             RouterEvent::SendProbe { conn, probe } => {
-                let session = self.mesh.sessions.get(&conn);
-                if session.is_some_and(|s| !self.data.send_probe(&s.send, s.remote, probe)) {
+                let egress = self.mesh.sessions.get(&conn);
+                if egress.is_some_and(|e| !self.data.send_probe(&e.session, e.remote, probe)) {
                     self.peer.router.handle_too_long(conn, probe.size, now);
                 }
             }
             RouterEvent::Limit { conn, peer, limit } => {
                 debug!(%peer, limit, "the path MTU to a peer has changed");
-                if let Some(session) = self.mesh.sessions.get_mut(&conn) {
-                    session.limit = limit;
+                if let Some(egress) = self.mesh.sessions.get_mut(&conn) {
+                    egress.limit = limit.into();
                     self.mesh.stale = true;
                 }
             }

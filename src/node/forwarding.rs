@@ -10,7 +10,7 @@ use weft_wire::PeerName;
 
 use super::Node;
 use crate::resolver::AddressNetworks;
-use weft_dataplane::{ByPeer, Egress, Forwarding, PeerRoute};
+use weft_dataplane::{ByPeer, Forwarding, PeerRoute};
 
 impl Node {
     /// Replaces the data plane's snapshot. Only established neighbours take or get frames.
@@ -18,16 +18,8 @@ impl Node {
         self.watch_demand();
         let links = self.peer.router.own_links();
         let (mut sessions, mut neighbours) = (HashMap::new(), ByPeer::default());
-        for (&conn, session) in &self.mesh.sessions {
-            let egress = Arc::new(Egress {
-                conn,
-                peer: session.peer,
-                session: session.send.clone(),
-                remote: session.remote,
-                limit: session.limit.into(),
-                joins: session.joins,
-                activity: session.activity.clone(),
-            });
+        for (&conn, egress) in &self.mesh.sessions {
+            let egress = Arc::new(egress.clone());
             if links.get(&egress.peer).is_some_and(|link| link.established) {
                 neighbours.insert(egress.peer, egress.clone());
             }
