@@ -7,7 +7,7 @@
 //! somebody deletes the pair or the other bridge, and after a reboot. Callers find it by a link beside the router's socket.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use rtnetlink::packet_route::link::InfoKind;
 use thiserror::Error;
 
+use crate::files;
 use crate::links::{is_kind, mtu_of};
 use crate::{Netlink, NetlinkError, ownership};
 
@@ -103,11 +104,7 @@ fn write(list: &Path, bridges: &BTreeSet<String>) -> Result<(), JointError> {
 /// Replaces a file whole or not at all, also if the disk is full or the power goes.
 fn replace(file: &Path, text: &[u8]) -> io::Result<()> {
     let fresh = file.with_extension("new");
-    let written = File::create(&fresh).and_then(|mut file| {
-        file.write_all(text)?;
-        file.sync_all()
-    });
-    let replaced = written.and_then(|()| fs::rename(&fresh, file));
+    let replaced = files::replace(file, &fresh, |file| file.write_all(text));
     replaced.inspect_err(|_| drop(fs::remove_file(&fresh)))
 }
 

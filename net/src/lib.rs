@@ -20,7 +20,7 @@
 //! * [`masquerade`]: address translation for an exposed host; [`ruleset`]: a table of rules that stays as it is ordered;
 //!   [`container_rules`]: the same in containers.
 //! * [`sandbox`]: processes in namespaces of their own, for `weft lab`.
-//! * [`executor`]: a thread's tokio runtime.
+//! * [`executor`]: a thread's tokio runtime; [`files`]: deleting and replacing files.
 //!
 //! Invariant: this is the only crate with `unsafe`, and in it only the files that say so.
 #![deny(unsafe_op_in_unsafe_fn)]
@@ -37,6 +37,7 @@ pub mod container_rules;
 pub mod datagrams;
 pub mod executor;
 pub mod fdb;
+pub mod files;
 pub mod forward;
 pub mod gateway;
 pub mod host_lookup;

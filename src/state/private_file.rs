@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use weft_net::files::remove_if_present;
 
 /// Reads what [`save`] wrote; nothing if there is no such file.
 pub(crate) fn load<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {
@@ -26,10 +27,7 @@ pub(crate) fn save(dir: &Path, fresh: &str, name: &str, value: &impl Serialize) 
 pub(crate) fn replace(dir: &File, fresh: &str, name: &str, text: &[u8]) -> io::Result<()> {
     let fresh = within(dir, fresh);
     // One that a crash left may be anybody's to read.
-    match fs::remove_file(&fresh) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
+    remove_if_present(&fresh)?;
     let mut file = File::options()
         .create_new(true)
         .write(true)

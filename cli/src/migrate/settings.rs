@@ -1,12 +1,13 @@
 //! Weave Net's settings as weft's, in its configuration file: so they hold at every later start.
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
+use weft_net::files::remove_if_present;
 
 use super::weave_net::Report;
 use crate::config_file;
@@ -55,10 +56,7 @@ pub(super) fn remove() -> anyhow::Result<()> {
         return Ok(());
     }
     for path in [path.to_owned(), path.with_file_name(PASSWORD)] {
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            removed => removed.with_context(|| not_written(&path))?,
-        }
+        remove_if_present(&path).with_context(|| not_written(&path))?;
     }
     Ok(())
 }

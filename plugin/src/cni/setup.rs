@@ -7,6 +7,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
+use weft_net::files;
 
 use super::NAME;
 
@@ -74,12 +75,10 @@ pub(crate) fn replace(
 ) -> io::Result<()> {
     // No engine takes a file with this ending for a network.
     let fresh = path.with_extension("weft-new");
-    let mut file = File::create(&fresh)?;
-    fill(&mut file)?;
-    file.set_permissions(Permissions::from_mode(mode))?;
-    file.sync_all()?;
-    drop(file);
-    fs::rename(&fresh, path)
+    files::replace(path, &fresh, |file| {
+        fill(file)?;
+        file.set_permissions(Permissions::from_mode(mode))
+    })
 }
 
 /// Has this program found in a directory by another name, in place of a link that was there; answers where that is.
@@ -100,20 +99,17 @@ pub fn link(dir: &Path, name: &str) -> io::Result<PathBuf> {
 /// # Errors
 /// There is no link but something else, such as the program itself, or it cannot be removed.
 pub fn unlink(dir: &Path, name: &str) -> io::Result<()> {
-    let found = fs::symlink_metadata(dir.join(name));
+    let path = dir.join(name);
+    let found = fs::symlink_metadata(&path);
     // The plugin may be the copy that a node has.
     if found.is_ok_and(|found| !found.is_symlink() && ![NAME, CONF].contains(&name)) {
-        let path = dir.join(name);
         let why = format!(
             "{} is there, and is no link of weft's: choose another directory, or delete it if nothing uses it",
             path.display()
         );
         return Err(io::Error::new(ErrorKind::AlreadyExists, why));
     }
-    match fs::remove_file(dir.join(name)) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    files::remove_if_present(&path)
 }
 
 /// Takes them away again.

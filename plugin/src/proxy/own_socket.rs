@@ -16,8 +16,9 @@ use nix::errno::Errno;
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockType, UnixAddr, connect, getsockopt, socket, sockopt,
 };
+use weft_net::files::remove_if_present;
 
-use crate::{beside, cannot, remove_file};
+use crate::{beside, cannot};
 
 /// Makes room for a socket of ours: deletes what is there, if it is ours. Whether another of our processes still
 /// uses it is the caller's to know.
@@ -142,7 +143,7 @@ fn is_called_ours(path: &Path) -> bool {
 }
 
 fn delete(path: &Path) -> anyhow::Result<()> {
-    remove_file(path).map_err(cannot("delete", path))
+    remove_if_present(path).map_err(cannot("delete", path))
 }
 
 /// The second is what scripts for Weave Net know: `launch -H unix:///var/run/weave/weave.sock`.

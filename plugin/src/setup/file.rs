@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use serde_json::{Map, Value};
+use weft_net::files;
 
 use super::Setup;
 use crate::{beside, cannot};
@@ -68,16 +69,13 @@ impl File {
 
     fn put(&self, path: &Path, text: &[u8]) -> anyhow::Result<()> {
         let fresh = beside(&self.path, ".weft-new");
-        let write = || -> io::Result<()> {
-            let mut file = fs::File::create(&fresh)?;
+        let fill = |file: &mut fs::File| {
             if self.json.is_some() {
                 file.set_permissions(fs::metadata(&self.path)?.permissions())?;
             }
-            file.write_all(text)?;
-            file.sync_all()?;
-            fs::rename(&fresh, path)
+            file.write_all(text)
         };
-        write().map_err(cannot("write", path))
+        files::replace(path, &fresh, fill).map_err(cannot("write", path))
     }
 }
 

@@ -13,9 +13,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+use weft_net::files::remove_if_present;
 
 use crate::runtime::resolv_conf::{self, name_servers, search_domains};
-use crate::{beside, cannot, read_json, remove_file};
+use crate::{beside, cannot, read_json};
 
 /// weft's resolver, and what containers get with it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,7 +168,7 @@ impl Note {
     pub(super) fn write(&self, added: Option<&Resolver>) -> anyhow::Result<()> {
         let done = match added {
             Some(added) => fs::write(&self.path, json!(added).to_string()),
-            None => remove_file(&self.path),
+            None => remove_if_present(&self.path),
         };
         done.map_err(cannot("write", &self.path))
     }
