@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use weft_net::process::{pids, stat_field};
+
 use super::layout::Place;
 use super::spawn_place;
 
@@ -31,7 +33,7 @@ pub(crate) fn holder(root: u32, place: Place) -> Option<u32> {
 
 fn descendants(root: u32) -> Vec<u32> {
     let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-    for pid in all() {
+    for pid in pids() {
         if let Some(stat) = stat(pid) {
             children.entry(stat.parent).or_default().push(pid);
         }
@@ -44,11 +46,6 @@ fn descendants(root: u32) -> Vec<u32> {
         found.extend(children.remove(&pid).unwrap_or_default());
     }
     found
-}
-
-fn all() -> impl Iterator<Item = u32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 struct Stat {
@@ -71,20 +68,13 @@ fn stat(pid: u32) -> Option<Stat> {
     parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
-/// Reads `/proc/PID/stat` (proc_pid_stat(5)); the name in parentheses may itself hold any character.
+/// Reads `/proc/PID/stat` (proc_pid_stat(5)).
 fn parse_stat(text: &str) -> Option<Stat> {
-    let (_, after_name) = text.rsplit_once(')')?;
-    let mut fields = after_name.split_ascii_whitespace();
-    let state = fields.next()?.chars().next()?;
-    let parent = fields.next()?.parse().ok()?;
-    // `state` is field 3, `ppid` 4, `num_threads` 20, `starttime` 22.
-    let threads = fields.nth(15)?.parse().ok()?;
-    let started = fields.nth(1)?.parse().ok()?;
     Some(Stat {
-        state,
-        parent,
-        threads,
-        started,
+        state: stat_field(text, 3)?,
+        parent: stat_field(text, 4)?,
+        threads: stat_field(text, 20)?,
+        started: stat_field(text, 22)?,
     })
 }
 

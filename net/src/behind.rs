@@ -12,6 +12,7 @@ use tokio::task::spawn_blocking;
 
 use crate::links::{name_of, peer_namespace_of};
 use crate::netns::NetNs;
+use crate::process::pids;
 use crate::{Netlink, NetlinkError};
 
 /// The namespaces at the other ends of these links, as far as they are found, each with its links and where it is found.
@@ -45,11 +46,7 @@ pub(crate) async fn behind(
 /// Every namespace that has a name or a process, each once.
 fn all() -> Vec<(NetNs, PathBuf)> {
     let named = NAMED.iter().flat_map(|folder| entries(folder));
-    let of_process = entries("/proc").into_iter().filter(|path| {
-        let name = path.file_name().and_then(|name| name.to_str());
-        name.is_some_and(|name| name.bytes().all(|c| c.is_ascii_digit()))
-    });
-    let of_process = of_process.map(|path| path.join("ns/net"));
+    let of_process = pids().map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net")));
     let mut seen = BTreeSet::new();
     let is_new = |path: &PathBuf| fs::metadata(path).is_ok_and(|found| seen.insert(found.ino()));
     let paths = named.chain(of_process).filter(is_new);

@@ -20,7 +20,7 @@
 //! * [`masquerade`]: address translation for an exposed host; [`ruleset`]: a table of rules that stays as it is ordered;
 //!   [`container_rules`]: the same in containers.
 //! * [`sandbox`]: processes in namespaces of their own, for `weft lab`.
-//! * [`executor`]: a thread's tokio runtime; [`files`]: deleting and replacing files.
+//! * [`executor`]: a thread's tokio runtime; [`files`]: deleting and replacing files; [`process`]: `/proc`.
 //!
 //! Invariant: this is the only crate with `unsafe`, and in it only the files that say so.
 #![deny(unsafe_op_in_unsafe_fn)]
@@ -55,6 +55,7 @@ pub mod ownership;
 pub mod packet;
 pub mod ports;
 pub mod priority;
+pub mod process;
 pub mod program;
 pub mod resolver_address;
 pub mod ruleset;

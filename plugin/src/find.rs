@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use weft_api::{ContainerId, ContainerIdError};
 use weft_net::netns::NetNs;
+use weft_net::process::stat_field;
 
 use crate::Target;
 use crate::docker::{Docker, DockerError, DockerNames};
@@ -173,17 +174,14 @@ fn settled(path: &Path) -> PathBuf {
     }
 }
 
-/// When a process started, in clock ticks after the system did: field 22 of `/proc/PID/stat`. The
-/// second field is the program's name in parentheses, which may hold blanks and parentheses.
+/// When a process started, in clock ticks after the system did.
 fn start_time(stat: &str) -> Option<u64> {
-    let (_, behind_name) = stat.rsplit_once(')')?;
-    behind_name.split_whitespace().nth(19)?.parse().ok()
+    stat_field(stat, 22)
 }
 
 /// Whether a process has ended, and its parent has not asked for its exit code: then it has no namespaces any more.
 fn is_zombie(stat: &str) -> bool {
-    let behind_name = stat.rsplit_once(')').map(|(_, behind)| behind);
-    behind_name.is_some_and(|behind| behind.trim_start().starts_with(['Z', 'X']))
+    matches!(stat_field(stat, 3), Some('Z' | 'X'))
 }
 
 const PID: &str = "pid-";

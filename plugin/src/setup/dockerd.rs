@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
+use weft_net::process::pids;
 
 /// A running dockerd that reads our files.
 #[derive(Debug, Clone, Copy)]
@@ -23,8 +24,7 @@ impl Dockerd {
     pub fn find(pid_file: &Path, config: &Path) -> Option<Self> {
         let noted = fs::read_to_string(pid_file).unwrap_or_default();
         let noted = noted.trim().parse().ok();
-        let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let all = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let all = pids().map(u32::cast_signed);
         // The number in the file may be another program's by now.
         let mut found = { noted.into_iter().chain(all) }
             .filter(|pid| *pid > 0 && is_called(*pid, DOCKERD))

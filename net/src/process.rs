@@ -1,0 +1,18 @@
+//! What `/proc` says of processes.
+
+use std::fs;
+use std::str::FromStr;
+
+/// The ids of all processes; none if `/proc` cannot be read.
+pub fn pids() -> impl Iterator<Item = u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// A field of `/proc/PID/stat` by its number in proc_pid_stat(5), from 3 on. Field 2 is the program's name in
+/// parentheses, which may hold any character.
+pub fn stat_field<T: FromStr>(stat: &str, number: usize) -> Option<T> {
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_ascii_whitespace();
+    fields.nth(number.checked_sub(3)?)?.parse().ok()
+}
