@@ -13,16 +13,15 @@ use super::answer::Answer;
 use super::config::{Call, Config, Route};
 use super::failure::Failure;
 use super::{ADDRESS_TIMEOUT, note};
-use crate::attach::{Attachment, InterfaceRequest, Names, make_ranges};
+use crate::attach::{Attachment, InterfaceRequest, Names, addresses_of, make_ranges};
 use crate::expose::{Masquerade, expose};
 use crate::obtain::{Obtained, usable_subnets};
 
 /// Puts a container on the network. If that fails, all is as it was before.
 pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result<Answer, Failure> {
-    let refused = |error: weft_api::CallError| Failure::call(&error);
     let (ns, path) = namespace(call)?;
     let held = Obtained::begin(client, &call.id);
-    let (default, held) = tokio::try_join!(client.network(), held).map_err(refused)?;
+    let (default, held) = tokio::try_join!(client.network(), held)?;
     let addresses = config.addresses(call, &default)?;
     let wanted = InterfaceRequest {
         container: &call.id,
@@ -39,7 +38,7 @@ pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result
         bandwidth: None,
         reflect: config.services,
     };
-    make_ranges(client, &addresses).await.map_err(refused)?;
+    make_ranges(client, &addresses).await?;
     let gateways = match default.gateways.len() == usable_subnets(&default, has_ipv6()).len() {
         true => default.gateways.clone(),
         false => Vec::new(),
@@ -47,12 +46,9 @@ pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result
     if config.services {
         show_frames();
     }
-    let mut attachment = Attachment::begin(client, wanted, held, default)
-        .await
-        .map_err(refused)?;
+    let mut attachment = Attachment::begin(client, wanted, held, default).await?;
     let making = async {
-        let failed = |error| Failure::attach(&error);
-        attachment.obtain(&addresses).await.map_err(failed)?;
+        attachment.obtain(&addresses).await?;
         let routes = wanted_routes(config, attachment.addresses());
         let hosts = match routes.iter().any(|route| route.gw.is_none()) {
             true => gateways_of(client, config, gateways).await?,
@@ -61,7 +57,7 @@ pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result
         let routes = with_gateways(routes, &hosts);
         let wanted = routes.iter();
         let wanted = wanted.map(|(dst, via)| ((dst.addr(), dst.prefix()), *via));
-        let interface = attachment.make(wanted.collect()).await.map_err(failed)?;
+        let interface = attachment.make(wanted.collect()).await?;
         Ok::<_, Failure>((interface, routes))
     };
     let made = making.await;
@@ -70,6 +66,7 @@ pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result
     }
     let (interface, routes) = made?;
     attachment.notes.iter().for_each(|text| note(text));
+    let resolver = attachment.network.dns.map(IpAddr::V4);
     Ok(Answer {
         ifname: call.ifname.clone(),
         netns: path.display().to_string(),
@@ -78,11 +75,7 @@ pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result
         port: interface.host_ifname,
         addresses: attachment.addresses().to_vec(),
         routes,
-        dns: attachment
-            .network
-            .dns
-            .map(IpAddr::V4)
-            .zip(attachment.network.domain),
+        dns: resolver.zip(attachment.network.domain),
     })
 }
 
@@ -192,13 +185,8 @@ pub(super) async fn check(client: &Client, call: &Call) -> Result<(), Failure> {
     let mut links = links.map_err(Failure::attaching)?.into_iter();
     let link = links.find(|link| link.name == *ifname);
     let link = link.ok_or_else(|| Failure::changed(format!("the interface {ifname} is gone")))?;
-    let has = link
-        .addresses
-        .iter()
-        .map(|(addr, prefix)| Cidr::of(*addr, *prefix));
-    let has: Vec<Cidr> = has.collect();
-    let held = client.addresses(&call.id).await;
-    let held = held.map_err(|error| Failure::call(&error))?;
+    let has: Vec<Cidr> = addresses_of(&link).collect();
+    let held = client.addresses(&call.id).await?;
     if let Some(lost) = held.iter().find(|cidr| !has.contains(cidr)) {
         return Err(Failure::changed(format!(
             "{ifname} has lost its address {lost}"

@@ -32,14 +32,10 @@ impl Answer {
             Some(Value::Object(before)) => Value::Object(before.clone()),
             Some(_) | None => json!({}),
         };
-        let (old, newest) = (
-            config.cni_version.starts_with("0."),
-            config.cni_version == "1.1.0",
-        );
         let mut inside =
             json!({ "name": self.ifname, "mac": self.mac.to_string(), "sandbox": self.netns });
-        if newest {
-            add(&mut inside, "mtu", json!(self.mtu));
+        if config.cni_version == "1.1.0" {
+            inside["mtu"] = json!(self.mtu);
         }
         let at = list(&result, "interfaces").len() + 1;
         append(
@@ -50,11 +46,11 @@ impl Answer {
         let ips = self.addresses.iter().map(|cidr| {
             let mut ip = json!({ "address": cidr.to_string(), "interface": at });
             if let Some(gateway) = self.gateway(cidr) {
-                add(&mut ip, "gateway", json!(gateway));
+                ip["gateway"] = json!(gateway);
             }
-            if old {
+            if config.cni_version.starts_with("0.") {
                 let version = if cidr.addr().is_ipv4() { "4" } else { "6" };
-                add(&mut ip, "version", json!(version));
+                ip["version"] = json!(version);
             }
             ip
         });
@@ -63,10 +59,9 @@ impl Answer {
         let routes = routes.map(|(dst, gw)| json!({ "dst": dst.to_string(), "gw": gw }));
         append(&mut result, "routes", routes);
         if let Some((resolver, domain)) = &self.dns {
-            let dns = json!({ "nameservers": [resolver], "search": [domain] });
-            add(&mut result, "dns", dns);
+            result["dns"] = json!({ "nameservers": [resolver], "search": [domain] });
         }
-        add(&mut result, "cniVersion", json!(config.cni_version));
+        result["cniVersion"] = json!(config.cni_version);
         result.to_string()
     }
 
@@ -74,12 +69,6 @@ impl Answer {
     pub(super) fn gateway(&self, of: &Cidr) -> Option<IpAddr> {
         let mut gateways = self.routes.iter().map(|(_, gateway)| *gateway);
         gateways.find(|gateway| gateway.is_ipv4() == of.addr().is_ipv4())
-    }
-}
-
-fn add(to: &mut Value, name: &str, value: Value) {
-    if let Value::Object(fields) = to {
-        fields.insert(name.to_owned(), value);
     }
 }
 
@@ -91,5 +80,5 @@ fn list(of: &Value, name: &str) -> Vec<Value> {
 fn append(to: &mut Value, name: &str, more: impl IntoIterator<Item = Value>) {
     let mut all = list(to, name);
     all.extend(more);
-    add(to, name, Value::Array(all));
+    to[name] = Value::Array(all);
 }

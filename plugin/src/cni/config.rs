@@ -28,7 +28,6 @@ pub(super) struct Config {
     /// What the engine calls the network.
     pub(super) name: String,
     /// What weft calls it.
-    #[serde(default)]
     network: Option<String>,
     /// The router's control socket.
     #[serde(default = "default_socket")]
@@ -49,7 +48,6 @@ pub(super) struct Config {
     #[serde(default)]
     args: Args,
     /// What plugins before this one made.
-    #[serde(default)]
     pub(super) prev_result: Option<Value>,
     /// The attachments that there are, for `GC`.
     #[serde(default, rename = "cni.dev/valid-attachments")]
@@ -108,13 +106,13 @@ fn default_socket() -> PathBuf {
 
 impl Config {
     pub(super) fn parse(text: &str) -> Result<Self, Failure> {
-        let config: Self = serde_json::from_str(text).map_err(|error| Failure::config(&error))?;
+        let config: Self = serde_json::from_str(text).map_err(Failure::config)?;
         if !VERSIONS.contains(&config.cni_version.as_str()) {
             return Err(Failure::version(&config.cni_version));
         }
         if !matches!(config.ipam.kind.as_str(), "" | "weft" | super::NAME) {
             return Err(Failure::config(
-                &"weft gives out addresses itself: leave `ipam.type` out",
+                "weft gives out addresses itself: leave `ipam.type` out",
             ));
         }
         Ok(config)
@@ -123,7 +121,7 @@ impl Config {
     /// The network to put the container on.
     pub(super) fn key(&self) -> Result<NetworkKey, Failure> {
         let key = self.network.as_deref().map(NetworkKey::typed);
-        let key = key.transpose().map_err(|error| Failure::config(&error))?;
+        let key = key.transpose().map_err(Failure::config)?;
         Ok(key.unwrap_or(NetworkKey::Default))
     }
 
@@ -163,7 +161,7 @@ impl Config {
                 Err(_) => text.parse().ok(),
             };
             let cidr = cidr.ok_or_else(|| {
-                Failure::config(&format!(
+                Failure::config(format!(
                     "{text} is no address of the network: write it as ADDRESS/N"
                 ))
             })?;
@@ -178,10 +176,7 @@ impl Config {
     }
 
     fn subnets(&self) -> impl Iterator<Item = Cidr> {
-        let Ipam {
-            subnet, subnets, ..
-        } = &self.ipam;
-        subnet.iter().chain(subnets).copied()
+        self.ipam.subnet.iter().chain(&self.ipam.subnets).copied()
     }
 
     /// An address with the prefix of the subnet that it is in.
@@ -199,7 +194,7 @@ impl Config {
             .as_ref()
             .or(self.args.cni.mac.as_ref());
         let mac = wanted.or(call.args.get("MAC")).map(|mac| mac.parse());
-        mac.transpose().map_err(|error| Failure::config(&error))
+        mac.transpose().map_err(Failure::config)
     }
 
     /// The names that the container gets: of a pod `POD.NAMESPACE`, else what the engine calls it. One with a dot is

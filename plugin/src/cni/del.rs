@@ -17,19 +17,14 @@ use super::{PREFIX, note};
 /// Takes a container off the network, whatever is left of it.
 pub(super) async fn del(client: &Client, call: &Call) {
     let ns = call.netns.as_ref().and_then(|path| NetNs::open(path).ok());
-    if !take_back(client, call, ns.as_ref()).await {
-        remember(client, &call.id);
-    }
-}
-
-/// Removes interface, names and addresses; whether the router could be told.
-pub(super) async fn take_back(client: &Client, call: &Call, ns: Option<&NetNs>) -> bool {
     if let Some(ns) = ns
-        && let Err(error) = weft_net::attach::detach(ns, &call.ifname, None).await
+        && let Err(error) = weft_net::attach::detach(&ns, &call.ifname, None).await
     {
         note(&format!("{} stays: {error}", call.ifname));
     }
-    free(client, &call.id).await
+    if !free(client, &call.id).await {
+        remember(client, &call.id);
+    }
 }
 
 /// Frees all that an attachment held; whether the router could be told.
@@ -56,10 +51,7 @@ pub(super) async fn collect(client: &Client, config: &Config) -> Result<(), Fail
     let Some(valid) = config.valid() else {
         return Ok(());
     };
-    let report = client
-        .status()
-        .await
-        .map_err(|error| Failure::call(&error))?;
+    let report = client.status().await?;
     let ours = format!("{PREFIX}{}:", config.name);
     let mut held: Vec<ContainerId> = report.holders().map(|h| h.container.clone()).collect();
     held.retain(|id| id.as_str().starts_with(&ours) && !valid.contains(id));

@@ -4,12 +4,14 @@ use std::fmt::Display;
 use std::io;
 
 use serde_json::json;
+use thiserror::Error;
 use weft_api::CallError;
 
 use crate::attach::AttachError;
 
 /// Why something failed, with the specification's code for it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("{message}")]
 pub(super) struct Failure {
     code: u32,
     message: String,
@@ -40,7 +42,7 @@ impl Failure {
         Self::new(5, error)
     }
 
-    pub(super) fn config(why: &dyn Display) -> Self {
+    pub(super) fn config(why: impl Display) -> Self {
         Self::new(7, why)
     }
 
@@ -63,37 +65,32 @@ impl Failure {
         Self::new(101, why)
     }
 
-    pub(super) fn attach(error: &AttachError) -> Self {
+    pub(super) fn json(&self, version: &str) -> String {
+        let (code, message, details) = (self.code, &self.message, &self.details);
+        json!({ "cniVersion": version, "code": code, "msg": message, "details": details })
+            .to_string()
+    }
+}
+
+impl From<AttachError> for Failure {
+    fn from(error: AttachError) -> Self {
         if let AttachError::Call(error) = error {
-            Self::call(error)
+            error.into()
         } else if matches!(error, AttachError::NoAddressYet(_)) {
             Self::later(error)
         } else {
             Self::attaching(error)
         }
     }
+}
 
-    pub(super) fn call(error: &CallError) -> Self {
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Self {
         let mut failure = match error.is_absence() {
-            true => Self::later(error),
-            false => Self::attaching(error),
+            true => Self::later(&error),
+            false => Self::attaching(&error),
         };
         failure.details = error.hint().unwrap_or_default().to_owned();
         failure
-    }
-
-    /// For a driver that has no codes.
-    pub(super) fn into_words(self) -> String {
-        self.message
-    }
-
-    pub(super) fn json(&self, version: &str) -> String {
-        let Self {
-            code,
-            message,
-            details,
-        } = self;
-        json!({ "cniVersion": version, "code": code, "msg": message, "details": details })
-            .to_string()
     }
 }

@@ -12,6 +12,7 @@ use std::io::{self, Read, Write};
 use std::net::IpAddr;
 use std::process::ExitCode;
 
+use anyhow::{anyhow, bail};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -20,7 +21,6 @@ use weft_net::executor::block_on;
 use weft_wire::NetworkKey;
 
 use super::config::{Call, Config};
-use super::failure::Failure;
 use super::{add, del};
 use crate::network::NetworkOptions;
 
@@ -32,7 +32,6 @@ const MAX_QUESTION: u64 = 1 << 20;
 struct Question {
     container_id: String,
     container_name: String,
-    #[serde(default)]
     port_mappings: Option<Vec<Value>>,
     network: Network,
     network_options: Options,
@@ -43,9 +42,7 @@ struct Network {
     name: String,
     #[serde(default)]
     internal: bool,
-    #[serde(default)]
     options: Option<BTreeMap<String, String>>,
-    #[serde(default)]
     subnets: Option<Vec<Subnet>>,
 }
 
@@ -56,12 +53,9 @@ struct Subnet {
 
 #[derive(Debug, Deserialize)]
 struct Options {
-    #[serde(default)]
     aliases: Option<Vec<String>>,
     interface_name: String,
-    #[serde(default)]
     static_ips: Option<Vec<String>>,
-    #[serde(default)]
     static_mac: Option<String>,
 }
 
@@ -82,24 +76,24 @@ pub fn called(words: &[OsString]) -> Option<ExitCode> {
     let (printed, code) = match answer {
         Ok(Value::Null) => return Some(ExitCode::SUCCESS),
         Ok(answer) => (answer, ExitCode::SUCCESS),
-        Err(why) => (json!({ "error": why }), ExitCode::FAILURE),
+        Err(why) => (json!({ "error": why.to_string() }), ExitCode::FAILURE),
     };
     // Who went away without waiting for the answer knows that.
     let _ = writeln!(io::stdout(), "{printed}");
     Some(code)
 }
 
-fn question() -> Result<String, String> {
+fn question() -> anyhow::Result<String> {
     let mut text = String::new();
-    let read = io::stdin().take(MAX_QUESTION).read_to_string(&mut text);
-    read.map(|_| text).map_err(|error| error.to_string())
+    io::stdin().take(MAX_QUESTION).read_to_string(&mut text)?;
+    Ok(text)
 }
 
 /// Takes a network as podman describes it; weft gives out its addresses and knows its names.
-fn create(text: &str) -> Result<Value, String> {
-    let mut network: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+fn create(text: &str) -> anyhow::Result<Value> {
+    let mut network: Value = serde_json::from_str(text)?;
     let Value::Object(fields) = &mut network else {
-        return Err("the network is not described".to_owned());
+        bail!("the network is not described");
     };
     if fields.get("dns_enabled") == Some(&Value::Bool(true)) {
         fields.insert("dns_enabled".to_owned(), Value::Bool(false));
@@ -110,12 +104,12 @@ fn create(text: &str) -> Result<Value, String> {
 }
 
 /// Refuses what podman offers for its own networks, and would seem to have been done.
-fn refuse_unknown(network: &Value) -> Result<(), String> {
+fn refuse_unknown(network: &Value) -> anyhow::Result<()> {
     let options = network["options"].as_object().into_iter().flatten();
     let options = options.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
-    let options = NetworkOptions::read(options).map_err(|error| error.to_string())?;
+    let options = NetworkOptions::read(options)?;
     if let Some(name) = &options.name {
-        NetworkKey::typed(name).map_err(|error| format!("weft: -o weft.network: {error}"))?;
+        NetworkKey::typed(name).map_err(|error| anyhow!("weft: -o weft.network: {error}"))?;
     }
     let given = |list: &str, key: &str| {
         let list = network[list].as_array();
@@ -132,30 +126,24 @@ fn refuse_unknown(network: &Value) -> Result<(), String> {
         ("-o weft.multicast=false", !options.multicast),
     ];
     match unknown.iter().find(|(_, is_given)| *is_given) {
-        Some((flag, _)) => Err(format!(
-            "weft: its networks have no {flag} with podman: leave it out"
-        )),
+        Some((flag, _)) => bail!("weft: its networks have no {flag} with podman: leave it out"),
         None => Ok(()),
     }
 }
 
-fn setup(text: &str, netns: &str) -> Result<Value, String> {
-    let question: Question = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    if question
-        .port_mappings
-        .as_ref()
-        .is_some_and(|ports| !ports.is_empty())
-    {
-        return Err("weft publishes no ports for podman: leave --publish out, and reach the container by its name on the network, or add a network of podman's own for the ports".to_owned());
+fn setup(text: &str, netns: &str) -> anyhow::Result<Value> {
+    let question: Question = serde_json::from_str(text)?;
+    if question.port_mappings.iter().flatten().next().is_some() {
+        bail!(
+            "weft publishes no ports for podman: leave --publish out, and reach the container by its name on the network, or add a network of podman's own for the ports"
+        );
     }
     let (config, call) = question.in_words_of_cni(netns)?;
     let client = Client::new(&config.socket);
     let made = block_on(async {
         del::free_leftovers(&client).await;
         add::add(&client, &config, &call).await
-    });
-    let made = made.map_err(|error| error.to_string())?;
-    let made = made.map_err(Failure::into_words)?;
+    })??;
     let address = |cidr: &Cidr| json!({ "ipnet": cidr.to_string(), "gateway": made.gateway(cidr) });
     let addresses: Vec<Value> = made.addresses.iter().map(address).collect();
     let (resolvers, domains): (Vec<IpAddr>, Vec<String>) = made.dns.iter().cloned().unzip();
@@ -168,22 +156,21 @@ fn setup(text: &str, netns: &str) -> Result<Value, String> {
     }))
 }
 
-fn teardown(text: &str, netns: &str) -> Result<Value, String> {
-    let question: Question = serde_json::from_str(text).map_err(|error| error.to_string())?;
+fn teardown(text: &str, netns: &str) -> anyhow::Result<Value> {
+    let question: Question = serde_json::from_str(text)?;
     let (config, call) = question.in_words_of_cni(netns)?;
     let client = Client::new(&config.socket);
-    let done = block_on(del::del(&client, &call));
-    done.map(|()| Value::Null)
-        .map_err(|error| error.to_string())
+    block_on(del::del(&client, &call))?;
+    Ok(Value::Null)
 }
 
 impl Question {
     /// The same as a CNI plugin would be told it.
-    fn in_words_of_cni(self, netns: &str) -> Result<(Config, Call), String> {
-        let config = Config::parse(&self.config()).map_err(Failure::into_words)?;
+    fn in_words_of_cni(self, netns: &str) -> anyhow::Result<(Config, Call)> {
+        let config = Config::parse(&self.config())?;
         let ifname = self.network_options.interface_name;
         let call = Call {
-            id: { config.id(&self.container_id, &ifname) }.map_err(Failure::into_words)?,
+            id: config.id(&self.container_id, &ifname)?,
             ifname,
             netns: Some(netns.into()),
             args: BTreeMap::from([("K8S_POD_NAME".to_owned(), self.container_name)]),
@@ -282,7 +269,7 @@ mod tests {
                 "--route",
             ),
         ] {
-            let said = create(&wrong.to_string()).unwrap_err();
+            let said = create(&wrong.to_string()).unwrap_err().to_string();
             assert!(said.contains(named), "{said}");
         }
     }
