@@ -1,7 +1,7 @@
 //! Who may talk to whom: Kubernetes' `NetworkPolicy` (networking.k8s.io/v1) for all containers, whoever runs them.
 //!
 //! ```text
-//!   manifest ──▶ PolicySet: what all peers agree on ──┐
+//!   manifest ──▶ SharedSet: what all peers agree on ──┐
 //!                                                     ├──▶ compile ──▶ Verdicts ──▶ nftables script
 //!   containers with their labels and addresses ───────┘                   └──────▶ `weft policy test`
 //! ```
@@ -26,4 +26,4 @@ pub use id::{NameError, PolicyId};
 pub use manifest::{Direction, ManifestError, Policy, Protocol};
 pub use script::{LIST_COMMAND, Parts, TABLE, script};
 pub use selector::Labels;
-pub use shared::{PolicySet, label_keys};
+pub use shared::label_keys;

@@ -3,13 +3,10 @@
 use std::collections::BTreeSet;
 
 use weft_api::policy::{NAMESPACE_LABEL, PORTS_LABEL};
-use weft_gossip::{Kind, Object, SharedSet};
+use weft_gossip::{Kind, Object};
 
 use crate::id::PolicyId;
 use crate::manifest::Policy;
-
-/// The policies that all peers agree on.
-pub type PolicySet = SharedSet<Policy>;
 
 impl Object for Policy {
     const KIND: Kind = Kind::Policy;
