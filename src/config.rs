@@ -20,7 +20,7 @@ use weft_gossip::{DefaultRange, PeerInfo};
 use weft_ipam::{Cidr, Init, MAX_POOLS};
 use weft_kubernetes::{Account, AccountError};
 use weft_router::session::by_speed;
-use weft_router::{Identity, ParseTargetError, Psk, Subnet, Target};
+use weft_router::{Identity, ParseTargetError, Psk, Target};
 use weft_wire::control::Suite;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
@@ -63,7 +63,7 @@ pub(crate) struct MeshConfig {
     pub(crate) conn_limit: usize,
     pub(crate) trusted: Vec<ApiCidr>,
     /// The same, as connections are compared with them.
-    pub(crate) trusted_subnets: Vec<Subnet>,
+    pub(crate) trusted_subnets: Vec<Cidr>,
     /// The ciphers that an operator wants, the best first; none = those that are fast here.
     pub(crate) ciphers: Vec<Suite>,
     /// The port of the fast datapath, unless it is switched off.
@@ -294,7 +294,7 @@ pub(crate) fn mesh(args: &LaunchArgs, password: bool) -> Result<MeshConfig, Conf
     let trusted: Vec<ApiCidr> = trusted.collect();
     let parsed = trusted
         .iter()
-        .map(|cidr| Subnet::around(cidr.addr(), cidr.prefix()).ok_or(ConfigError::Trusted(*cidr)));
+        .map(|cidr| Cidr::around(cidr.addr(), cidr.prefix()).ok_or(ConfigError::Trusted(*cidr)));
     let trusted_subnets = parsed.collect::<Result<_, _>>()?;
     let fast_port = match args_mesh.fastdp_port {
         // Who moves the port of sealed frames there need not know of the other one. It is the port after that, as usual.

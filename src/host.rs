@@ -22,7 +22,6 @@ use weft_net::tap::{Tap, TapError};
 use weft_net::upkeep::{DesiredState, NetworkLinks, Upkeep};
 use weft_net::{bridge_link, ownership};
 use weft_plugin::attach::HOST_PREFIX;
-use weft_router::Subnet;
 use weft_wire::{MacAddr, Network, NetworkKey};
 
 use crate::busy_resources::retry_while_busy;
@@ -151,7 +150,7 @@ impl Host {
     }
 
     /// The subnets this host is in.
-    pub(crate) fn subnets(&self) -> Vec<Subnet> {
+    pub(crate) fn subnets(&self) -> Vec<weft_wire::Cidr> {
         self.subnets.now()
     }
 

@@ -62,4 +62,3 @@ pub use fast_datapath::{Datapath, DatapathStatus};
 pub use identity::{Identity, PasswordId, Psk, PskError};
 pub use router::{PeerInfo, Router, SendError};
 pub use status::{ConnectionState, ConnectionStatus, OwnLink};
-pub use weft_wire::Cidr as Subnet;

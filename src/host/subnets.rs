@@ -7,13 +7,13 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::debug;
 use weft_net::Netlink;
-use weft_router::Subnet;
 use weft_router::dialling::address_preference::subnet_of;
+use weft_wire::Cidr;
 
 /// Looks for them as long as it is there.
 #[derive(Debug)]
 pub(super) struct Subnets {
-    found: watch::Receiver<Vec<Subnet>>,
+    found: watch::Receiver<Vec<Cidr>>,
     _task: JoinSet<()>,
 }
 
@@ -35,12 +35,12 @@ impl Subnets {
         }
     }
 
-    pub(super) fn now(&self) -> Vec<Subnet> {
+    pub(super) fn now(&self) -> Vec<Cidr> {
         self.found.borrow().clone()
     }
 }
 
-async fn list(netlink: &Netlink) -> Option<Vec<Subnet>> {
+async fn list(netlink: &Netlink) -> Option<Vec<Cidr>> {
     let unknown = |error: &_| debug!(%error, "the host's addresses cannot be read");
     let all = netlink.all_addresses().await.inspect_err(unknown).ok()?;
     let subnets = all.into_iter().filter_map(|(ip, len)| subnet_of(ip, len));
