@@ -80,7 +80,7 @@ impl<'a> Options<'a> {
                 "--short" => short = true,
                 "--hold" => hold = true,
                 "--images" => images = true,
-                "--steps" => chosen = args.next(),
+                "--steps" => chosen = Some(args.next().unwrap_or(&"")),
                 names if !names.starts_with('-') && suites.is_none() => suites = Some(names),
                 _ => return Err(format!("what is {arg}? See cargo xtask")),
             }
@@ -96,17 +96,27 @@ impl<'a> Options<'a> {
             steps = vec![&STEPS[0]];
             for number in chosen.split(',') {
                 let last = STEPS.len();
-                let at = number.parse().ok().and_then(|n: usize| n.checked_sub(1));
-                let unknown = || format!("--steps takes numbers from 2 to {last}, not {number}");
+                let at = number
+                    .parse()
+                    .ok()
+                    .filter(|n: &usize| *n >= 2)
+                    .map(|n| n - 1);
+                let unknown = || format!("--steps takes numbers from 2 to {last}, not {number:?}");
                 steps.push(at.and_then(|at| STEPS.get(at)).ok_or_else(unknown)?);
             }
+        }
+        let suites: Vec<&str> = suites.unwrap_or(usual).split(',').collect();
+        if suites.len() < 2 && !images {
+            return Err(format!(
+                "a network takes at least two machines, such as {usual}"
+            ));
         }
         Ok(Self {
             short,
             hold,
             images,
             steps,
-            suites: suites.unwrap_or(usual).split(',').collect(),
+            suites,
         })
     }
 }
