@@ -18,7 +18,7 @@ use weft_router::{ConnId, Psk};
 use weft_service::Service;
 use weft_wire::NetworkKey;
 
-use crate::serving::Candidates;
+use crate::service_backends::Candidates;
 use crate::survey::Asked;
 
 /// Something from outside for the node's mailbox.

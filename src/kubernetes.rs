@@ -9,8 +9,8 @@
 //! own pods alone, and tells others by gossip what policies ask of them, as with all containers. So what a pod that starts costs
 //! the API server does not grow with the number of nodes.
 
+mod cache;
 mod departed;
-mod kept;
 mod pod;
 mod view;
 
@@ -69,7 +69,7 @@ impl Kubernetes {
     pub(crate) fn start(config: KubernetesConfig, inputs: mpsc::Sender<Input>) -> io::Result<Self> {
         let (node, state_dir) = (config.node, config.state_dir);
         let client = Client::new(config.account);
-        let (sender, view) = watch::channel(kept::load(&state_dir));
+        let (sender, view) = watch::channel(cache::load(&state_dir));
         let runtime = executor::new()?;
         let thread = runtime.handle().clone();
         let sender = Arc::new(sender);
@@ -217,7 +217,7 @@ async fn keep(mut view: watch::Receiver<View>, dir: PathBuf) {
 }
 
 fn save(dir: &Path, view: &View) {
-    if let Err(error) = kept::save(dir, view) {
+    if let Err(error) = cache::save(dir, view) {
         warn!(%error, "the state of the Kubernetes API server cannot be saved: a router that starts while the server is down will know no policies");
     }
 }

@@ -47,7 +47,7 @@ pub mod proxy;
 mod resolver;
 mod run;
 mod runtime_files;
-mod serving;
+mod service_backends;
 mod socket;
 pub mod start;
 pub mod state;

@@ -11,10 +11,10 @@
 mod bindings;
 mod containers;
 pub(crate) mod datapaths;
+mod dead_containers;
 mod default_ranges;
 mod disk_waits;
 mod effects;
-mod ended;
 mod forwarding;
 mod gateways;
 mod inner_addresses;
@@ -35,9 +35,9 @@ mod revocation;
 mod services;
 mod settings;
 mod shared;
+mod state_recovery;
 mod status;
 pub(crate) mod survey;
-mod survivors;
 mod watchdog;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -30,8 +30,8 @@ use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use weft_api::Client;
+use weft_cli::flag_parsers::{self, DEFAULT_PLUGIN_SOCKET};
 use weft_cli::launch::{HostArgs, LogLevel};
-use weft_cli::typed::{self, DEFAULT_PLUGIN_SOCKET};
 use weft_cli::weave_name;
 use weft_net::executor;
 use weft_plugin::network::{self, Plugin, Role};
@@ -47,7 +47,7 @@ use crate::program::companion;
 #[derive(Debug, Clone, Args)]
 pub struct PluginArgs {
     /// Where dockerd looks for the plugin; the file's name is the driver's
-    #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = typed::socket())]
+    #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = flag_parsers::socket())]
     pub plugin_socket: PathBuf,
     /// Do not make the Docker network `weft`, nor look after it
     #[arg(long, env = "WEFT_NO_DOCKER_NETWORK", value_parser = FalseyValueParser::new())]

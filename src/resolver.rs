@@ -8,13 +8,13 @@
 //! All of it has a thread of its own: no flood of queries holds up the node, and nothing the node does holds up
 //! names.
 //!
-//! [`places`] is about where it listens, [`service`] serves what comes in there, [`upstream`] holds the servers
+//! [`listeners`] is about where it listens, [`service`] serves what comes in there, [`upstream`] holds the servers
 //! to ask and asks them, [`quota`] the bounds, [`address_networks`] which
 //! of several addresses a client can reach.
 
 mod address_networks;
+mod listeners;
 mod outcome;
-mod places;
 mod quota;
 mod service;
 mod upstream;
@@ -34,9 +34,9 @@ use weft_net::NetlinkError;
 use weft_net::executor;
 
 pub(crate) use self::address_networks::AddressNetworks;
+use self::listeners::{Found, Places};
+pub(crate) use self::listeners::{Plan, Reach};
 pub(crate) use self::outcome::Outcome;
-use self::places::{Found, Places};
-pub(crate) use self::places::{Plan, Reach};
 use self::service::{MAX_MESSAGE, Service, read_message, write_message};
 use crate::config::DnsConfig;
 

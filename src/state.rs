@@ -13,7 +13,7 @@
 
 mod check;
 pub mod command;
-mod draft;
+mod editable_text;
 mod editor;
 mod launched;
 pub(crate) mod private_file;

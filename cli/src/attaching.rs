@@ -15,9 +15,9 @@ use weft_plugin::{AddressSpec, Container, Target};
 
 use crate::args::{AddressOrTarget, AttachArgs, ExposeArgs};
 use crate::caller::{Caller, Done, call};
+use crate::flag_parsers::Ifname;
 use crate::operands::operands;
 use crate::ping::nickname;
-use crate::typed::Ifname;
 
 impl Caller {
     pub(crate) async fn attach(&mut self, args: AttachArgs) -> Done {

@@ -9,9 +9,9 @@ use serde::Serialize;
 use weft_api::report::{Connection, ConnectionState};
 use weft_api::survey::{Host, Silence, Survey};
 
+use crate::flag_parsers;
 use crate::greeting::OPEN;
 use crate::output::{Paint, count, joined};
-use crate::typed;
 
 /// One thing that is not well.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -66,7 +66,7 @@ impl Outcome {
     pub fn about(survey: Survey, host: &str) -> Option<Self> {
         let silent = survey.silent.iter().map(|h| (h.name, &h.nickname));
         let known = survey.hosts.iter().map(|h| (h.name, &h.nickname));
-        let name = typed::peer_name(host).ok();
+        let name = flag_parsers::peer_name(host).ok();
         let meant = known.chain(silent).filter(|(peer, nickname)| {
             Some(*peer) == name || nickname.to_lowercase() == host.to_lowercase()
         });

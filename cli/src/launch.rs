@@ -21,8 +21,8 @@ use weft_api::types::Setting;
 use weft_wire::control::Suite;
 use weft_wire::{ParsePeerNameError, PeerName};
 
-use crate::typed;
-use crate::typed::{
+use crate::flag_parsers;
+use crate::flag_parsers::{
     Advertised, DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, DnsAddress, Ifname, IpallocInit, OrOff,
     StatusAddress, socket,
 };
@@ -415,7 +415,7 @@ pub enum LogFormat {
 /// Reads the path of Docker's socket, which may be written as in DOCKER_HOST.
 fn docker_socket(text: &str) -> Result<OrOff<PathBuf>, String> {
     let elsewhere = |why| format!("{why}: containers of another host are its own router's");
-    let path = typed::socket_path(text.into()).map_err(elsewhere)?;
+    let path = flag_parsers::socket_path(text.into()).map_err(elsewhere)?;
     let Ok(socket) = path.to_string_lossy().parse();
     Ok(socket)
 }
@@ -424,7 +424,7 @@ fn docker_socket(text: &str) -> Result<OrOff<PathBuf>, String> {
 fn peer_name(text: &str) -> Result<PeerName, String> {
     let other =
         |why: ParsePeerNameError| format!("{why}; for a name that people read use --nickname");
-    typed::peer_name(text).map_err(other)
+    flag_parsers::peer_name(text).map_err(other)
 }
 
 #[cfg(test)]

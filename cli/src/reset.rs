@@ -239,7 +239,7 @@ fn delete(file: &Path) -> anyhow::Result<()> {
     fs::remove_file(file).with_context(|| format!("cannot delete {}", file.display()))
 }
 
-/// The router's one file of state. These names are given by the root package, in `state/store.rs`, `kubernetes/kept.rs`,
+/// The router's one file of state. These names are given by the root package, in `state/store.rs`, `kubernetes/cache.rs`,
 /// `node/last_neighbours.rs` and `launch.rs`.
 const STATE_FILE: &str = "state.json";
 /// What a router holds locked while it runs.

@@ -5,10 +5,10 @@ use std::time::Duration;
 use weft_wire::PeerName;
 
 use crate::addr::{Addr, Cidr};
+use crate::allocations::ContainerId;
 use crate::digest::Digest;
-use crate::holdings::ContainerId;
+use crate::lease_rules::{Rules, Times};
 use crate::requests::{Answer, RequestError, RequestId};
-use crate::rules::{Rules, Times};
 use crate::state::Saved;
 
 /// The settings of an allocator.

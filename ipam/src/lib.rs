@@ -20,14 +20,14 @@
 //!     exchange, reconcile                            granting space, claiming addresses
 //!     bootstrap                                      the first ring
 //!     lease, takeover                                who is dead, and who gets its space
-//!     returning, retire, restore                     after a restart, the end of a pool, the state
+//!     reuse_without_lease, retire, restore           after a restart, the end of a pool, the state
 //!   event, requests                                what goes in and out
 //!   state                                          what survives a restart
-//!   holdings, quarantine, shortage                 which addresses are free, who holds which, who has space
+//!   allocations, quarantine, space_requests        which addresses are free, who holds which, who has space
 //!   message                                        the messages between allocators
 //!   codec                                          how each type is written into messages and the state
 //!   decision, ring                                 what the peers agree on, and the ring
-//!   paxos, sync, rules, digest, addr               agreement, barriers and pulling rings, clocks
+//!   paxos, sync, lease_rules, digest, addr         agreement, barriers and pulling rings, clocks
 //! ```
 //!
 //! [`Allocator`] is the state machine of one pool, [`Pools`] that of all. Neither has a clock, sockets or
@@ -35,24 +35,25 @@
 #![forbid(unsafe_code)]
 
 mod addr;
+mod allocations;
 mod allocator;
 mod codec;
 mod decision;
 mod digest;
 mod event;
-mod holdings;
+mod lease_rules;
 mod message;
 mod paxos;
 mod pools;
 mod quarantine;
 mod requests;
 mod ring;
-mod rules;
-mod shortage;
+mod space_requests;
 mod state;
 mod sync;
 
 pub use addr::{Addr, Cidr, CidrError, Unfit};
+pub use allocations::ContainerId;
 pub use allocator::Allocator;
 pub use allocator::status::{
     Conflict, Elector, Owner, PendingRequest, PendingTakeover, State, Status, Unsettled,
@@ -61,7 +62,7 @@ pub use allocator::waiting::WaitsFor;
 pub use decision::{Decision, Decree};
 pub use digest::{Digest, ParseDigestError};
 pub use event::{Config, Event, Init};
-pub use holdings::ContainerId;
+pub use lease_rules::{Rule, Rules, Times};
 pub use paxos::{Acceptor, Ballot};
 pub use pools::{AddPoolError, MAX_CONFLICTING, MAX_POOLS, Pools, PoolsConfig};
 pub use quarantine::Quarantine;
@@ -71,7 +72,6 @@ pub use requests::{
 pub use ring::{
     Claim, Entry, MAX_CLAIMS, MAX_ENTRIES, MAX_FOUNDERS, RingError, RingId, RingKind, SavedRing,
 };
-pub use rules::{Rule, Rules, Times};
 pub use state::{Allocation, LoadError, Saved, Votes};
 
 weft_wire::serde_as_text!(ContainerId, Digest, RingId);

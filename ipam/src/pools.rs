@@ -11,11 +11,11 @@
 //!
 //! Invariants: no two pools here overlap. A connection is synced when all its pools are.
 
-mod joining;
+mod join;
 mod priming;
 mod removing;
 
-pub use joining::MAX_CONFLICTING;
+pub use join::MAX_CONFLICTING;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -26,13 +26,13 @@ use thiserror::Error;
 use weft_wire::{Malformed, PeerName};
 
 use crate::addr::{Addr, Cidr, Unfit};
+use crate::allocations::ContainerId;
 use crate::allocator::Allocator;
 use crate::digest::Digest;
 use crate::event::{Event, Init};
-use crate::holdings::ContainerId;
+use crate::lease_rules::{Clock, Rules, Times};
 use crate::message::pool_of;
 use crate::requests::{Answer, FreeError, RequestError, RequestId};
-use crate::rules::{Clock, Rules, Times};
 use crate::state::{LoadError, Saved};
 use priming::Priming;
 

@@ -9,7 +9,7 @@ use thiserror::Error;
 use weft_wire::{PeerName, PrefixFault};
 
 use crate::addr::{Addr, Cidr};
-use crate::holdings::ContainerId;
+use crate::allocations::ContainerId;
 
 /// How many requests may wait at once.
 pub const MAX_PENDING: usize = 4_096;

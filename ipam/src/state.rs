@@ -13,12 +13,12 @@ use weft_wire::codec::{Reader, Writer};
 use weft_wire::{Malformed, PeerName};
 
 use crate::addr::{Addr, Cidr, Unfit};
+use crate::allocations::ContainerId;
 use crate::codec::{
     Field, Input, fields, read_pool, read_with_family, unknown, write_list, write_with_family,
 };
 use crate::decision::{Decision, Decree};
 use crate::digest::Fnv;
-use crate::holdings::ContainerId;
 use crate::paxos::Acceptor;
 use crate::quarantine::{MAX_QUARANTINES, Quarantine};
 use crate::ring::{Ring, RingError, RingId, SavedRing};

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::debug;
 
 use crate::Netlink;
-use crate::behind::behind;
 use crate::netns::{NetNs, run_in_background};
+use crate::netns_lookup::behind;
 use crate::ruleset::{Parts, RulesetError, change};
 use crate::{nfnetlink, nft};
 

@@ -29,13 +29,13 @@ use crate::attach::HOST_PREFIX;
 use crate::calls::{held, own_names, remove_names, unless_refused};
 use crate::docker::{Docker, Event, ListedContainer, NO_EVENTS};
 
-mod again;
-mod given_up;
+mod failed_starts;
 mod naming;
+mod reattach;
 
-use again::attach_again;
-pub use given_up::start_given_up;
+pub use failed_starts::start_given_up;
 use naming::Naming;
+use reattach::attach_again;
 
 /// Looks again and again, as long as the process runs: at the start, when Docker says that something
 /// happened, and from time to time; and waits for Docker where there is none.

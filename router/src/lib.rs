@@ -18,7 +18,7 @@
 //! | part | what it is about |
 //! | --- | --- |
 //! | `dialling` | whom to dial, where and when |
-//! | `control`, `session`, `keys` | the control connection, sealing of frames, and their keys |
+//! | `control`, `session`, `key_rotation` | the control connection, sealing of frames, and their keys |
 //! | `neighbours` | our connections, and which peers are worth one |
 //! | `probes` | whether a peer answers over UDP, and how long datagrams to it may be |
 //! | `routing` | who is connected with whom, and the routes that follow |
@@ -42,7 +42,7 @@ mod fast_datapath;
 pub mod frames;
 mod handshake_limits;
 mod identity;
-mod keys;
+mod key_rotation;
 pub mod macs;
 mod neighbours;
 pub mod networks;

@@ -11,8 +11,8 @@ use tokio::time::{Duration, timeout};
 use tracing::debug;
 use weft_api::Cidr;
 use weft_net::Netlink;
-use weft_net::news::send_trouble;
 use weft_net::overlap::overlapping_routes;
+use weft_net::watch_channel::send_trouble;
 
 /// Looks for such routes as long as it is there.
 #[derive(Debug)]

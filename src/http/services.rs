@@ -15,7 +15,7 @@ use super::inner_addresses::{default_subnets, inner_address};
 use super::{Answer, Body, Node, Segment, ask};
 use crate::event::{Failure, Request, ServiceView};
 use crate::node::service_holder;
-use crate::serving::overshadowed;
+use crate::service_backends::overshadowed;
 
 pub(super) fn routes() -> Router<Node> {
     let remove = ask(|Segment(name), reply| Request::RemoveService(name, reply));

@@ -22,7 +22,7 @@ use weft_wire::PeerName;
 use super::Node;
 use super::shared::SharedObjects;
 use crate::event::{Failure, ServiceView};
-use crate::serving::{Candidates, overshadowed};
+use crate::service_backends::{Candidates, overshadowed};
 use crate::state::{BindingState, State};
 
 /// How long the rules of an earlier run stay, until other peers have published their containers again.

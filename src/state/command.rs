@@ -7,11 +7,11 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use tokio::time::timeout;
 use weft_api::Client;
-use weft_cli::typed::DEFAULT_STATE_DIR;
+use weft_cli::flag_parsers::DEFAULT_STATE_DIR;
 use weft_cli::{GlobalArgs, Output};
 use weft_net::executor::block_on;
 
-use super::draft::{self, LeaveOut, Nicknames};
+use super::editable_text::{self, LeaveOut, Nicknames};
 use super::store::{look, parse};
 use super::{State, StateError, Store, check, editor};
 use crate::run::unix_seconds;
@@ -68,7 +68,7 @@ pub fn run(global: &GlobalArgs, args: &StateArgs) -> anyhow::Result<()> {
             } else {
                 LeaveOut::Secrets
             };
-            output.text(&draft::write(&state, &nicknames, leave_out)?)?;
+            output.text(&editable_text::write(&state, &nicknames, leave_out)?)?;
         }
         StateCommand::Edit => edit(dir, &mut output)?,
     }
@@ -115,23 +115,24 @@ fn edited(
         Some(state) => {
             let nicknames = nicknames_kept(state);
             (
-                draft::write(state, &nicknames, LeaveOut::Promises)?,
+                editable_text::write(state, &nicknames, LeaveOut::Promises)?,
                 known.clone(),
             )
         }
         None => {
-            let text = draft::body(&text);
-            let why = draft::read(&text, None, dir).err();
+            let text = editable_text::body(&text);
+            let why = editable_text::read(&text, None, dir).err();
             (text, why.into_iter().collect())
         }
     };
     loop {
-        let changed = draft::body(&editor::edit(&draft::headed(&complaints, &text))?);
+        let changed =
+            editable_text::body(&editor::edit(&editable_text::headed(&complaints, &text))?);
         if changed == text {
             return Ok(None);
         }
         text = changed;
-        complaints = match draft::read(&text, before, dir) {
+        complaints = match editable_text::read(&text, before, dir) {
             Ok(state) => {
                 let mut found = check::problems(&state);
                 found.retain(|problem| !known.contains(problem));

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use weft_api::Cidr;
 
 use super::label;
-use crate::typed::Ifname;
+use crate::flag_parsers::Ifname;
 use crate::values::address;
 
 /// The subcommands of `weft gateway`.

@@ -27,10 +27,10 @@ use super::record::Record;
 use super::weave_net::Report;
 use super::{BRIDGE, Found, SECOND_BRIDGE, names};
 use crate::args::ResetArgs;
+use crate::flag_parsers::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
 use crate::greeting::until;
 use crate::reset::reset;
 use crate::stopping::wait_until_stopped;
-use crate::typed::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
 use crate::weave_name;
 
 /// What Weave Net's bridge is called while weft has its name.

@@ -8,7 +8,7 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use weft_api::Cidr;
 
-use crate::typed::DEFAULT_STATE_DIR;
+use crate::flag_parsers::DEFAULT_STATE_DIR;
 
 const FILE: &str = "weave-net.json";
 

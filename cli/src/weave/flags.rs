@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::typed::{OrOff, StatusAddress};
+use crate::flag_parsers::{OrOff, StatusAddress};
 
 /// Those of `launch`.
 #[derive(Debug, Clone, Default, Args)]

@@ -6,8 +6,8 @@ use weft_api::Report;
 use weft_api::report::Encryption;
 
 use super::report::PROXY;
+use crate::flag_parsers::DEFAULT_PLUGIN_SOCKET;
 use crate::status::{Lines, enabled, mesh_lines, pool_lines, resolver_lines};
-use crate::typed::DEFAULT_PLUGIN_SOCKET;
 use crate::weave_name::{NAME, VERSION};
 
 /// The overview.

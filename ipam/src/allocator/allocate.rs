@@ -7,7 +7,7 @@ use weft_wire::PeerName;
 
 use super::Allocator;
 use crate::addr::{Addr, Cidr, Span};
-use crate::holdings::{ContainerId, Hold, Holding};
+use crate::allocations::{ContainerId, Hold, Holding};
 use crate::message::Denial;
 use crate::requests::{AddressRequest, Answer, MAX_PENDING, Pending, RequestError, RequestId};
 

@@ -9,12 +9,12 @@ use std::time::Instant;
 use weft_wire::{Malformed, PeerName};
 
 use crate::addr::{Addr, Cidr, Span};
+use crate::allocations::Hold;
 use crate::allocator::Allocator;
 use crate::digest::Digest;
-use crate::holdings::Hold;
 use crate::message::{Denial, Message};
 use crate::ring::{GrantError, MAX_ENTRIES, Ring, RingId};
-use crate::shortage::Shortage;
+use crate::space_requests::Shortage;
 
 impl Allocator {
     /// Handles a message.

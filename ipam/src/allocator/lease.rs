@@ -22,9 +22,9 @@ use crate::allocator::Allocator;
 use crate::decision::Decision;
 use crate::digest::{Digest, Fnv};
 use crate::event::Init;
+use crate::lease_rules::Rule;
 use crate::message::{ElectorMessage, MAX_ADDRS, Message, RenewLease};
 use crate::ring::{Ring, blocking};
-use crate::rules::Rule;
 use crate::sync::REPLY_TIMEOUT;
 
 /// The shortest time between two renewals with the same elector after our ring has changed.

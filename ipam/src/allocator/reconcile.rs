@@ -25,14 +25,14 @@ use std::time::{Duration, Instant};
 use weft_wire::PeerName;
 
 use crate::addr::{Addr, Cidr};
+use crate::allocations::{ContainerId, Hold};
 use crate::allocator::Allocator;
 use crate::digest::Digest;
 use crate::event::Event;
-use crate::holdings::{ContainerId, Hold};
 use crate::message::{Denial, MAX_ADDRS, Message};
 use crate::requests::AddressRequest;
 use crate::ring::{Ring, RingId};
-use crate::shortage::{Shortage, SpaceRequest, choose_donor};
+use crate::space_requests::{Shortage, SpaceRequest, choose_donor};
 use crate::sync::REPLY_TIMEOUT;
 
 /// How long every peer counts as within reach after a change: twice the longest time in which a change of the

@@ -6,11 +6,11 @@ use super::Allocator;
 use super::bootstrap::election::Election;
 use super::takeover::TakeoverConsensus;
 use crate::addr::{Cidr, Unfit};
+use crate::allocations::{Hold, Holding};
 use crate::event::{Config, Event, Init};
-use crate::holdings::{Hold, Holding};
+use crate::lease_rules::Rule;
 use crate::quarantine::Quarantines;
 use crate::ring::{Ring, SavedRing};
-use crate::rules::Rule;
 use crate::state::{Allocation, LoadError, Saved};
 
 impl Allocator {

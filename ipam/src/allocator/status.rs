@@ -8,10 +8,10 @@ use std::time::Duration;
 use weft_wire::PeerName;
 
 use crate::addr::{Addr, Cidr};
+use crate::allocations::{ContainerId, Hold};
 use crate::allocator::Allocator;
 use crate::allocator::waiting::WaitsFor;
 use crate::event::Init;
-use crate::holdings::{ContainerId, Hold};
 use crate::requests::{AddressRequest, RequestId};
 use crate::ring::{Ring, RingId};
 

@@ -17,10 +17,10 @@ use weft_wire::PeerName;
 
 use crate::addr::{Addr, Span};
 use crate::allocator::Allocator;
+use crate::lease_rules::Rule;
 use crate::message::{ElectorMessage, Message};
 use crate::paxos::{Promises, Proposer, accepted_before};
 use crate::ring::{MAX_ELECTORS, MAX_EPOCHS, Ring, RingId, majority};
-use crate::rules::Rule;
 
 use crate::decision::{Decision, MAX_SPANS, MAX_TAKEN};
 use crate::state::Votes;

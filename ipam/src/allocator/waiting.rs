@@ -12,7 +12,7 @@ use crate::allocator::Allocator;
 use crate::event::Init;
 use crate::requests::AddressRequest;
 use crate::ring::{Ring, blocking};
-use crate::shortage::{Shortage, SpaceRequest};
+use crate::space_requests::{Shortage, SpaceRequest};
 
 /// What a request waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -258,8 +258,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::allocations::ContainerId;
     use crate::event::Event;
-    use crate::holdings::ContainerId;
     use crate::message::Message;
     use crate::requests::RequestId;
     use crate::simulation::cluster::{config, name};

@@ -26,8 +26,8 @@ use weft_wire::resolution::announcement;
 
 use crate::bridge::allow_ipv6;
 use crate::forward::ipv4;
-use crate::news::send_if_new;
 use crate::packet::PacketSender;
+use crate::watch_channel::send_if_new;
 use crate::{Netlink, NetlinkError};
 use uplink::HostRoutes;
 

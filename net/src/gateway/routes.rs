@@ -23,10 +23,10 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use crate::addresses::{MAIN, Route, destination_of, is_in, table_of};
-use crate::behind::behind;
 use crate::netlink::{NetlinkResultExt, attribute};
 use crate::netns::{EnterError, NetNs, with_netlink};
-use crate::news::send_if_new;
+use crate::netns_lookup::behind;
+use crate::watch_channel::send_if_new;
 use crate::{Netlink, NetlinkError};
 
 /// A subnet, and the gateway's address in the network.

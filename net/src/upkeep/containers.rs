@@ -24,11 +24,11 @@ use super::repair_backoff::RepairBackoff;
 use crate::Netlink;
 use crate::attach::restore::{Place, Restored, remove_lost, restore};
 use crate::attach::{AttachError, AttachSpec, attach};
-use crate::behind;
 use crate::links::{group_at, group_of, name_of, note_at, peer_of};
 use crate::netlink::attribute;
 use crate::netns::NetNs;
-use crate::news::{send_if_new, send_trouble};
+use crate::netns_lookup;
+use crate::watch_channel::{send_if_new, send_trouble};
 
 /// The containers' ends on the host, by name.
 pub(super) type Ports = BTreeMap<String, Port>;
@@ -227,7 +227,7 @@ impl Containers {
             *other == name || known.missing.is_none() && known.namespace.is_none()
         });
         let unknown: BTreeSet<String> = unknown.map(|(name, _)| name.clone()).collect();
-        let found = behind::behind(&self.netlink, &unknown).await.ok()?;
+        let found = netns_lookup::behind(&self.netlink, &unknown).await.ok()?;
         for (ports, ns, path) in found {
             let namespace = ns.inode().ok().map(|inode| Namespace { path, inode });
             for port in ports {

@@ -40,8 +40,8 @@ use crate::bridge::{
 };
 use crate::fdb::fdb_replace;
 use crate::links::{group_of, is_kind, name_of};
-use crate::news::{send_if_new, send_trouble};
 use crate::notices::Notices;
+use crate::watch_channel::{send_if_new, send_trouble};
 use crate::{Netlink, NetlinkError, bridge_link};
 use containers::{Containers, Ports};
 use faults::{Fault, HostLinks, Names};

@@ -17,8 +17,8 @@ use anyhow::{anyhow, bail};
 use weft_api::restart::SuspendNames;
 use weft_api::{Client, ContainerId, routes};
 
+use super::attach_at_start::{State, attach_container, call, is_absence};
 use super::bundle::{ATTACH, Bundle, FREE};
-use super::joining::{State, attach_container, call, is_absence};
 use super::late;
 use super::record::Record;
 use crate::calls::{hint, unless_refused};
@@ -120,8 +120,8 @@ mod tests {
     use weft_api::CallError;
     use weft_api::types::AddName;
 
+    use super::super::attach_at_start::{before_start, wait_for_router};
     use super::super::files::{HOSTS, RESOLV_CONF};
-    use super::super::joining::{before_start, wait_for_router};
     use super::*;
     use crate::testing::{FakeRouter, Sleeper, cidr, container, on_a_host, on_interface};
 

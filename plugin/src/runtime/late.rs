@@ -16,7 +16,7 @@ use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use weft_api::Client;
 
-use super::joining::{State, attach_container, is_absence};
+use super::attach_at_start::{State, attach_container, is_absence};
 use crate::{beside, read_json};
 
 /// What the hook leaves.

@@ -13,12 +13,12 @@
 //! Settings come by the environment, which runc passes on from dockerd: `WEFT_SOCKET` the router's
 //! control socket, `WEFT_RUNC` the runc to call.
 
+mod attach_at_start;
 pub(crate) mod bundle;
 mod command;
 mod files;
 pub mod hook;
 pub mod hosts;
-mod joining;
 pub mod late;
 mod record;
 pub(crate) mod resolv_conf;
@@ -57,7 +57,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
 
 fn prepare(command: &RuncCommand) -> anyhow::Result<()> {
     if let Some((id, dir)) = command.starts_in() {
-        joining::before_start(dir, id);
+        attach_at_start::before_start(dir, id);
         return Ok(());
     }
     if let Some(dir) = command.restores_from() {

@@ -355,11 +355,13 @@ async fn what_docker_gave_up_because_of_weft_is_started_again() {
     let (api, mut tries) = (docker.open().await, BTreeMap::new());
     docker.contents().refuse_start = true;
     for _ in 0..3 {
-        given_up::start(&api, &mut tries, "weft").await.unwrap();
+        failed_starts::start(&api, &mut tries, "weft")
+            .await
+            .unwrap();
         assert_eq!(docker.contents().started, ["always"], "not again at once");
     }
     docker.contents().refuse_start = false;
-    given_up::start(&api, &mut BTreeMap::new(), "weft")
+    failed_starts::start(&api, &mut BTreeMap::new(), "weft")
         .await
         .unwrap();
     assert_eq!(docker.contents().started, ["always", "always"]);

@@ -19,7 +19,7 @@ use weft_wire::{Nickname, PeerName};
 
 use crate::control::{Channel, ChannelError, Side};
 use crate::dialling::discovery::Candidate;
-use crate::keys::Keys;
+use crate::key_rotation::Keys;
 use crate::neighbours::relayed::{Allowance, MESSAGES, RELAYED};
 use crate::probes::liveness::Liveness;
 use crate::probes::path_mtu::{PathMtu, Reachability};

@@ -13,7 +13,7 @@ use weft_wire::control::{Hello, Refusal, RefusalReason, Suite};
 use weft_wire::{Cidr, PeerName, PeerUid};
 
 use crate::control::Side;
-use crate::keys::Keys;
+use crate::key_rotation::Keys;
 use crate::neighbours::link::{Link, Origin, Stage, Up};
 use crate::probes::liveness::Liveness;
 use crate::probes::path_mtu::PathMtu;
@@ -22,7 +22,7 @@ use crate::{ConnId, Event};
 
 use super::Router;
 use super::connection_budget::Slot;
-use super::ending::{End, InheritedState};
+use super::teardown::{End, InheritedState};
 
 /// The decision about a connection after its `Hello`.
 #[derive(Debug, PartialEq, Eq)]

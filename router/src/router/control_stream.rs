@@ -7,7 +7,7 @@ use rand_core::Rng;
 use weft_wire::control::{Control, Refusal, RefusalReason};
 
 use super::Router;
-use super::ending::End;
+use super::teardown::End;
 use crate::ConnId;
 use crate::control::{Channel, Side, Step};
 use crate::neighbours::link::{Link, Origin, Stage};

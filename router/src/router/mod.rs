@@ -6,8 +6,8 @@
 //! * `outbound.rs`: connections that we dial.
 //! * `admission.rs`: who may be a peer's connection; refusals, clones, duplicates.
 //! * `connection_budget.rs`: who is worth a connection when there are too many for all.
-//! * `life.rs`: a connection that is up: keys, heartbeats, readiness, time.
-//! * `ending.rs`: how a connection ends, and who is told.
+//! * `establishment.rs`: a connection that is up: keys, heartbeats, readiness, time.
+//! * `teardown.rs`: how a connection ends, and who is told.
 //! * `event_queue.rs`: in which order the node is told what to do.
 //! * `datapaths.rs`: which peers the kernel carries frames to.
 //! * `messages.rs`: messages to peers further away.
@@ -22,14 +22,14 @@ mod connection_budget;
 mod control_stream;
 mod datapaths;
 mod duplicate_identity;
-mod ending;
+mod establishment;
 mod event_queue;
-mod life;
 mod messages;
 mod outbound;
 mod relayed_control;
 mod report;
 mod revocation;
+mod teardown;
 
 #[cfg(test)]
 mod tests;
@@ -62,10 +62,10 @@ use crate::routing::topology::{LinkState, Topology};
 use crate::session::emit;
 use crate::{Config, ConnId, Event, Psk};
 
-use ending::End;
 use event_queue::EventQueue;
 pub use messages::SendError;
 pub use outbound::PeerInfo;
+use teardown::End;
 
 /// The control side of one peer.
 #[derive(Debug)]

@@ -25,7 +25,7 @@ use crate::neighbours::relayed::Relay;
 use crate::{ConnId, Event};
 
 use super::Router;
-use super::ending::End;
+use super::teardown::End;
 
 impl Router {
     /// Pieces of relayed connections that were dropped because a neighbour sent too many.

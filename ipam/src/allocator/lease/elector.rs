@@ -15,9 +15,9 @@ use weft_wire::PeerName;
 use crate::addr::Addr;
 use crate::allocator::Allocator;
 use crate::decision::Decision;
+use crate::lease_rules::Rule;
 use crate::message::{ElectorMessage, Message, RenewLease};
 use crate::ring::{MAX_FOUNDERS, Ring, RingId};
-use crate::rules::Rule;
 
 /// The most addresses remembered as in use at other peers. Any beyond them are not quarantined after a
 /// takeover.

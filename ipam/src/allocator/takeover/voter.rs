@@ -12,10 +12,10 @@ use super::Decision;
 use crate::allocator::Allocator;
 use crate::allocator::lease::elector::Opposed;
 use crate::digest::Digest;
+use crate::lease_rules::Rule;
 use crate::message::{ElectorMessage, MAX_ADDRS, Message};
 use crate::paxos::Ballot;
 use crate::ring::RingId;
-use crate::rules::Rule;
 
 impl Allocator {
     /// Accepts a decision if we may; whether we did.

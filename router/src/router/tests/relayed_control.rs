@@ -7,7 +7,7 @@ use weft_wire::PeerName;
 use weft_wire::control::Control;
 use weft_wire::relayed::{Part, Relayed};
 
-use super::super::ending::End;
+use super::super::teardown::End;
 use super::net::{Net, config};
 use crate::dialling::discovery::Candidate;
 use crate::neighbours::link::Origin;

@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use crate::addr::{Addr, Cidr, Span};
+use crate::allocations::{ContainerId, Hold};
 use crate::allocator::Allocator;
-use crate::holdings::{ContainerId, Hold};
 
 /// How long after a start containers count as restarting.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(600);

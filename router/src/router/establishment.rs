@@ -19,7 +19,7 @@ use crate::probes::path_mtu::PathMtu;
 use crate::{ConnId, Event};
 
 use super::control_stream::name_of;
-use super::ending::End;
+use super::teardown::End;
 use super::{Router, relayed_control};
 
 impl Router {
