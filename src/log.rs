@@ -112,11 +112,17 @@ impl Log {
         }
     }
 
-    /// Waits until all lines before are written.
+    /// Waits until all lines before are written, for at most [`FLUSH_TIMEOUT`].
     fn drain(&self) {
-        let (done, wait) = sync_channel(0);
-        if self.entries.try_send(Entry::Flush { _done: done }).is_ok() {
-            let _ = wait.recv_timeout(FLUSH_TIMEOUT);
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+            let (done, wait) = sync_channel(0);
+            if self.entries.try_send(Entry::Flush { _done: done }).is_ok() {
+                let _ = wait.recv_timeout(left);
+                return;
+            }
+            // The queue is full.
+            thread::sleep(Duration::from_millis(1));
         }
     }
 }
@@ -217,9 +223,6 @@ mod tests {
             log.make_writer().write_all(line.as_bytes()).unwrap();
         }
         drop(hangs);
-        while log.entries.try_send(Entry::Line(Vec::new())).is_err() {
-            thread::yield_now();
-        }
         log.drain();
         let text = String::from_utf8(disk.lock.lock().unwrap().clone()).unwrap();
         assert!(text.starts_with("line 0\nweft: "), "{text}");
