@@ -15,7 +15,8 @@ import time
 
 WEFT = os.environ.get("WEFT", os.path.join(os.path.dirname(__file__), "../target/release/weft"))
 MEASURE_SECONDS = 0.5
-SETTLE_SECONDS = 0.2
+# Longer than `weft watch` takes to start or to end on a busy machine.
+SETTLE_SECONDS = 0.5
 
 
 def start(place, *command, **options):
@@ -64,11 +65,11 @@ def log_ratios(pairs):
 def main():
     pairs = int(sys.argv[1]) if len(sys.argv) > 1 else 100
     up = ["lab", "up", "--hosts", "2", "--containers", "1", "--", "--password", "a password for the benchmark"]
-    subprocess.run([WEFT, *up], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run([WEFT, *up], check=True, capture_output=True)
     try:
         logs = list(log_ratios(pairs))
     finally:
-        subprocess.run([WEFT, "lab", "down"], stdout=subprocess.DEVNULL)
+        subprocess.run([WEFT, "lab", "down"], capture_output=True)
     mean, margin = statistics.mean(logs), 1.96 * statistics.stdev(logs) / math.sqrt(pairs)
     low, ratio, high = (math.exp(mean + side * margin) for side in (-1, 0, 1))
     print(f"with weft watch, of without: {ratio:.3f} (95 % interval {low:.3f} to {high:.3f}, {pairs} pairs)")

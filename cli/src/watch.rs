@@ -98,7 +98,9 @@ pub async fn watch(
     let mut reasons = JoinSet::new();
     let mut looks = interval(LOOK_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut since = Instant::now();
+    let mut refresh = interval(NAMES_INTERVAL);
+    refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    refresh.reset();
     loop {
         let mut seen: Vec<FlowRecord> = Vec::new();
         tokio::select! {
@@ -108,17 +110,17 @@ pub async fn watch(
                 seen.extend(found.map(|(flow, verdict)| names.seen(&flow, verdict)));
             }
             Some(explained) = reasons.join_next() => seen.extend(explained),
-            _ = looks.tick() => {
-                if since.elapsed() > NAMES_INTERVAL {
-                    since = Instant::now();
-                    // A router that is started anew is back soon; what is known of it holds until then.
-                    if let Ok(report) = client.status().await {
-                        names = Names::read(&report);
-                        // Containers have other addresses when they come again.
-                        who = addresses_of(&report, &args.who).unwrap_or(who);
-                        frames.follow(&report).await?;
-                    }
+            _ = refresh.tick() => {
+                // A router that is started anew is back soon; what is known of it holds until then.
+                if let Ok(report) = client.status().await {
+                    names = Names::read(&report);
+                    // Containers have other addresses when they come again.
+                    who = addresses_of(&report, &args.who).unwrap_or(who);
+                    frames.follow(&report).await?;
                 }
+            }
+            // On a busy host each wake-up takes a processor from the router.
+            _ = looks.tick(), if !flows.is_empty() => {
                 let silent = flows.handle_timeout(Instant::now());
                 for flow in silent.iter().filter(|flow| is_wanted(flow, &who, args.port)) {
                     let unanswered = names.seen(flow, Verdict::Unanswered);

@@ -94,6 +94,11 @@ impl Flows {
         }
     }
 
+    /// Whether no flow is remembered, so that none can time out.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.asked.is_empty()
+    }
+
     /// What has had no answer for too long. To be called a few times a second.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Vec<Flow> {
         let mut silent = Vec::new();
