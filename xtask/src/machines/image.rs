@@ -71,7 +71,7 @@ pub(super) fn key() -> Result<PathBuf, String> {
 
 fn install(suite: &str, root: &Path) -> Result<(), String> {
     let mut packages = PACKAGES.to_owned();
-    if suite != "bookworm" {
+    if !["bullseye", "bookworm"].contains(&suite) {
         packages.push_str(",docker-cli");
     }
     let mut install = Command::new("debootstrap");

@@ -23,7 +23,7 @@ use self::readme::Readme;
 use self::stream::rate;
 use crate::debian::finish;
 use crate::step::cargo;
-use crate::{built, in_parallel, install_packages, is_root, project};
+use crate::{built, in_parallel, install_packages, is_root, package, project};
 
 /// Runs the steps on one machine for each of these releases, or on those that are usual.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
@@ -35,18 +35,17 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if options.images {
         return image::make(&options.suites);
     }
-    let (build, program, least) = match options.short {
-        true => (
+    let (program, least) = match options.short {
+        true => {
             // With any test comes the program, as all tests have it: nothing is compiled twice.
-            "test --workspace --locked --no-run --test tidy",
-            "debug/weft",
-            LEAST / 4.0,
-        ),
-        false => ("build --release --locked", "release/weft", LEAST),
+            cargo("build", "test --workspace --locked --no-run --test tidy").run()?;
+            (built("debug/weft")?, LEAST / 4.0)
+        }
+        // The static one runs on releases older than this machine's, too.
+        false => (package::program()?, LEAST),
     };
-    cargo("build", build).run()?;
     let lan = Lan::new()?;
-    let mut site = Site::new(&lan, &options.suites, &built(program)?, least)?;
+    let mut site = Site::new(&lan, &options.suites, &program, least)?;
     for step in &options.steps {
         if let Err(why) = site.take(step) {
             if options.hold {
@@ -166,6 +165,16 @@ const STEPS: &[Step] = &[
         work: |site| site.renumber(),
     },
     Step {
+        name: "the package takes the place of what was installed by hand, and the machines are rebooted",
+        always: false,
+        work: |site| site.package(),
+    },
+    Step {
+        name: "the package is upgraded, and removed and installed again",
+        always: false,
+        work: |site| site.upgrade_package(),
+    },
+    Step {
         name: "the image by README takes the service's place",
         always: false,
         work: |site| site.image(),
@@ -174,16 +183,6 @@ const STEPS: &[Step] = &[
         name: "the image from scratch takes that one's place",
         always: false,
         work: |site| site.scratch_image(),
-    },
-    Step {
-        name: "the package takes the place of what was installed by hand, and the machine is rebooted",
-        always: false,
-        work: |site| site.package(),
-    },
-    Step {
-        name: "the package is upgraded, and removed and installed again",
-        always: false,
-        work: |site| site.upgrade_package(),
     },
     Step {
         name: "a policy shuts all containers for a while",

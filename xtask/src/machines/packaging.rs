@@ -44,36 +44,40 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// The first machine has the package from here on.
+    /// All machines have the package from here on, and are rebooted one after the other.
     pub(super) fn package(&mut self) -> Result<(), String> {
         let package = package::deb()?;
-        let machine = &self.machines[0];
-        machine.put(&package, "weft.deb")?;
-        let said = machine.sh(INSTALL)?;
-        let advice = said
-            .lines()
-            .find_map(|line| line.split_once("until you run: "));
-        let (_, advice) = advice.ok_or_else(|| format!("it does not say what to do:\n{said}"))?;
-        machine.sh(advice)?;
-        self.machines[0].shut_down()?;
-        self.start(0..1)?;
+        self.on_all(|machine| {
+            machine.put(&package, "weft.deb")?;
+            let said = machine.sh(INSTALL)?;
+            let advice = said
+                .lines()
+                .find_map(|line| line.split_once("until you run: "));
+            let (_, advice) =
+                advice.ok_or_else(|| format!("it does not say what to do:\n{said}"))?;
+            machine.sh(advice).map(drop)
+        })?;
+        for at in 0..self.machines.len() {
+            self.machines[at].shut_down()?;
+            self.start(at..at + 1)?;
+        }
         let runs = "test \"$(readlink /proc/$(systemctl show -P MainPID weft)/exe)\" = /usr/bin/weft \
                     || { systemctl status weft; exit 1; }";
-        let what = "the service runs the package's program";
-        self.machines[0].wait(what, BOOTED, runs)
+        self.on_all(|machine| machine.wait("the service runs the package's program", BOOTED, runs))
     }
 
     /// Docker and the containers of weft's runtime go on without weft, and the host is in its network again with it.
     pub(super) fn upgrade_package(&mut self) -> Result<(), String> {
-        let machine = &self.machines[0];
-        machine.sh(&format!("{INSTALL} --reinstall"))?;
-        machine.sh("systemctl is-active weft")?;
-        machine.sh(
-            "apt-get remove -y weft && docker run --rm alpine true && docker restart -t 0 app1 && ! systemctl is-active weft",
-        )?;
-        machine.sh(INSTALL)?;
-        machine
-            .sh("systemctl enable --now weft && weft setup docker && docker restart -t 0 app1")?;
-        Ok(())
+        self.on_all(|machine| {
+            let restart = format!("docker restart -t 0 app{}", machine.number);
+            machine.sh(&format!("{INSTALL} --reinstall"))?;
+            machine.sh("systemctl is-active weft")?;
+            machine.sh(&format!(
+                "apt-get remove -y weft && docker run --rm alpine true && {restart} && ! systemctl is-active weft"
+            ))?;
+            machine.sh(INSTALL)?;
+            let again = format!("systemctl enable --now weft && weft setup docker && {restart}");
+            machine.sh(&again).map(drop)
+        })
     }
 }
