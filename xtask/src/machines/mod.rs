@@ -275,6 +275,10 @@ impl<'a> Site<'a> {
         machine.sh("mkdir -p weft/target/release")?;
         machine.put(program, "weft/target/release/weft")?;
         machine.put(&project().join("dist"), "weft/")?;
+        // A static busybox of Debian 11 loads these to resolve names.
+        machine.sh("mkdir alpine && cd / && tar -ch --ignore-failed-read \
+                    lib/*/libnss_dns.so.2 lib/*/libnss_files.so.2 lib/*/libresolv.so.2 lib/*/libc.so.6 lib/*/ld-linux* | \
+                    tar -x -C ~/alpine")?;
         machine.sh("mkdir -p alpine/bin alpine/etc && cp /bin/busybox alpine/bin && \
                     for name in $(busybox --list); do [ $name = busybox ] || ln -s busybox alpine/bin/$name; done && \
                     tar -C alpine -c . | docker import - alpine && rm -r alpine")?;
