@@ -1,5 +1,5 @@
-//! Whether frames were sent to a neighbour lately, and whether it sent anything back. This tells a broken path from an
-//! idle one.
+//! Tracks whether frames were recently sent to a neighbour and whether it sent anything back, to distinguish a broken
+//! path from an idle one.
 //!
 //! Invariant: the data-plane threads write a flag only if it is not set, so a busy connection costs them one read.
 
@@ -14,8 +14,8 @@ pub struct Activity {
     lossy: AtomicU8,
 }
 
-/// How large TCP super-frames go over a path. Each loss that the neighbour reports moves it one down this list, and
-/// each [`LOSSY_CHECKS`] without one moves it up.
+/// How large TCP super-frames are sent over a path. Each loss the neighbour reports moves one step down this list, and
+/// every [`LOSSY_CHECKS`] without loss move one step up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sending {
     /// Sealed once, in pieces.
@@ -49,7 +49,7 @@ impl Activity {
         self.lossy.store(checks, Ordering::Relaxed);
     }
 
-    /// What suits the losses of late.
+    /// The sending mode that suits recent loss.
     pub(super) fn sending(&self) -> Sending {
         match self.lossy.load(Ordering::Relaxed) {
             0 => Sending::Whole,

@@ -1,8 +1,8 @@
 //! A batch of outgoing datagrams, sealed in the buffer they are sent from. Frames that are too long for the path are
 //! fragmented.
 //!
-//! Invariant: all are for one neighbour, and all but the last have the same length; whatever does not
-//! go with them sends them first. So datagrams leave in the order they came, to whomever.
+//! Invariant: all datagrams are for one neighbour, and all but the last have the same length. A datagram that does not
+//! fit the batch flushes it first, so datagrams leave in order, whatever their destination.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,7 +17,7 @@ use weft_wire::packet::{HEADER_LEN, Header, OVERHEAD, ParityHeader, PieceHeader}
 use super::activity::Sending;
 use super::{BUFFER, Egress, Report, Shared, add};
 
-/// Datagrams that wait to be sent together.
+/// Datagrams waiting to be sent together.
 pub(super) struct Batch {
     /// The datagrams; `len` bytes of it.
     buffer: Box<[u8]>,
@@ -28,7 +28,7 @@ pub(super) struct Batch {
     /// Whether the last one is shorter.
     closed: bool,
     to: Option<Arc<Egress>>,
-    /// A message that goes in pieces.
+    /// Buffer for a message that is sent in pieces.
     whole: Box<[u8]>,
 }
 
@@ -185,7 +185,7 @@ impl Batch {
         }
     }
 
-    /// Seals a packet as a whole and sends it in pieces, over a lossy path with their parity.
+    /// Seals a whole packet and sends it in pieces, adding parity on a lossy path.
     pub(super) fn push_packet(
         &mut self,
         shared: &Shared,

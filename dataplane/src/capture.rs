@@ -26,24 +26,24 @@ use super::polling::Polling;
 use super::priority_boost::PriorityBoost;
 use super::{BUFFER, Egress, SHORT, Shared, Sighting, add};
 
-/// Reads after which datagrams that wait for more of their kind are sent, however busy the TAP is with others.
+/// Reads after which a partial batch is flushed, however busy the TAP is with other traffic.
 const MAX_READS: u32 = 64;
 
-/// How long after a TAP was removed it is attached to again, and tried again if that fails. A network that the host
-/// leaves is out of the snapshot by then.
+/// The delay before reattaching to a removed TAP, and between retries. By then a network that the host is leaving is
+/// out of the snapshot.
 const REATTACH_DELAY: Duration = Duration::from_secs(1);
-/// The pause after a read that failed otherwise.
+/// The pause after any other read error.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
-/// Where in its buffer a frame is read to, behind its header: a packet can be made around it without copying it.
+/// Buffer offset of a frame, after its header. The headroom lets a packet be built around it without copying.
 const FRAME: usize = packet::HEADER_LEN + SUPER_FRAME_LEN;
-/// Super-frames that are shorter go frame by frame: several then share a system call.
+/// Shorter super-frames are sent frame by frame, so that several share a system call.
 const MIN_WHOLE: usize = 16 * 1024;
 
 /// The header of a frame that is complete as it is.
 const NO_OFFLOAD: [u8; HEADER_LEN] = [0; HEADER_LEN];
 
-/// What this loop alone owns.
+/// State private to this loop.
 struct Loop<'a> {
     shared: &'a Shared,
     batch: Batch,
@@ -54,7 +54,7 @@ struct Loop<'a> {
     /// Whether much came last.
     bulk: bool,
     boost: PriorityBoost,
-    /// Whether it was said that a TAP cannot be attached to again.
+    /// Whether a failure to reattach to a TAP has been logged.
     without_tap: bool,
 }
 
@@ -78,7 +78,7 @@ pub(super) fn run(shared: &Shared, number: usize) {
         let from = (Network::DEFAULT, &shared.tap);
         match this.burst(from, queue, read, &mut buffer, &mut forwarding) {
             Ok(()) => {}
-            // One thread attaches again for all.
+            // One thread reattaches on behalf of all.
             Err(error) if is_gone(&error) && number == 0 => {
                 thread::sleep(REATTACH_DELAY);
                 this.attach_again(from);
@@ -118,14 +118,14 @@ pub(super) fn run_further(shared: &Shared) {
     }
 }
 
-/// Where a frame is read to.
+/// The part of the buffer that a frame is read into.
 fn room(buffer: &mut [u8]) -> &mut [u8] {
     let end = buffer.len() - TAG_LEN;
     buffer.get_mut(FRAME - HEADER_LEN..end).unwrap_or_default()
 }
 
-/// Whether a super-frame should go to a neighbour as a whole; in which pieces then, and the payload of each frame that
-/// it stands for.
+/// If a super-frame should be sent to a neighbour whole, returns how to split it and the payload size of each frame
+/// that it represents.
 fn whole(egress: &Egress, header: VnetHeader, frame: &[u8]) -> Option<(Split, u16)> {
     if frame.len() < MIN_WHOLE || !egress.joins || egress.activity.sending() == Sending::Segmented {
         return None;
@@ -146,13 +146,13 @@ fn hurry(first: bool) {
     }
 }
 
-/// Why a set of TAPs is not served any more.
+/// Why serving a set of TAPs ended.
 enum Ended {
-    /// There is another set.
+    /// The set changed.
     Changed,
-    /// This network's cannot be read.
+    /// This network's TAP cannot be read.
     Failed(Network, io::Error),
-    /// The time is over.
+    /// The deadline passed.
     Over,
 }
 
@@ -169,8 +169,7 @@ impl<'a> Loop<'a> {
         }
     }
 
-    /// Attaches again to a TAP that was removed, and returns whether that worked. The upkeep of the host's links makes
-    /// it a bridge port again.
+    /// Reattaches to a removed TAP and returns whether that worked. The host's link upkeep adds it to the bridge again.
     fn attach_again(&mut self, (network, tap): (Network, &Tap)) -> bool {
         match tap.attach_again() {
             Ok(()) => {
@@ -188,7 +187,7 @@ impl<'a> Loop<'a> {
         }
     }
 
-    /// Captures what comes from any of these TAPs, until there are others or the time is over.
+    /// Captures frames from these TAPs until the set changes or the deadline passes.
     fn serve(
         &mut self,
         networks: &[(Network, &Tap)],
@@ -216,7 +215,7 @@ impl<'a> Loop<'a> {
         }
     }
 
-    /// Captures a frame that was read, and takes with it what others there are.
+    /// Captures a frame that was read, and any others that are waiting.
     fn burst(
         &mut self,
         from: (Network, &Tap),
@@ -306,7 +305,7 @@ impl<'a> Loop<'a> {
         }
     }
 
-    /// Answers a container's ARP request or neighbour solicitation in the owner's place.
+    /// Answers a container's ARP request or neighbour solicitation on the owner's behalf.
     fn answer(&self, tap: &Tap, answer: &Answer) {
         let counters = &self.shared.counters;
         match tap.send(&NO_OFFLOAD, answer.bytes()) {

@@ -1,5 +1,5 @@
-//! What becomes of an opened message: its frame is passed on to other peers, delivered to the TAP coalesced with others
-//! of its flow, or both.
+//! Handles an opened message: its frame is relayed to other peers, delivered to the TAP coalesced with others of its
+//! flow, or both.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
@@ -18,10 +18,10 @@ use super::batch::Batch;
 use super::forwarding::{Egress, Forwarding};
 use super::{Shared, Sighting, add};
 
-/// Receives after which frames that wait for more of their flow are handed on, however much else keeps coming.
+/// Receives after which frames waiting to be coalesced are delivered, however much other traffic arrives.
 const MAX_RECEIVES: u32 = 64;
 
-/// What waits on the way out.
+/// Frames waiting to be relayed or delivered.
 pub(super) struct Delivery<'a> {
     shared: &'a Shared,
     /// Frames for other peers.
@@ -49,8 +49,8 @@ impl<'a> Delivery<'a> {
         self.coalescer.is_waiting()
     }
 
-    /// Ends a receive: sends what is for other peers, and hands on what waits to be put together with more, if that is not
-    /// to wait or has waited for long.
+    /// Ends a receive: sends relayed frames, and delivers those waiting to be coalesced if `at_once` is set or they
+    /// have waited too long.
     pub(super) fn end_receive(&mut self, at_once: bool, forwarding: &Forwarding) {
         self.relay.flush(self.shared);
         self.receives = if self.is_waiting() {
@@ -75,7 +75,7 @@ impl<'a> Delivery<'a> {
                 self.super_frame(header, size, frame, forwarding)
             }
             Message::Flood(header, frame) => self.flood(header, frame, from, forwarding),
-            // Nobody splits these.
+            // These messages are never split.
             Message::Heartbeat(_) | Message::Fragment(..) | Message::Probe(_) | Message::Loss => {
                 Err(DropReason::MalformedPacket)
             }
@@ -218,7 +218,7 @@ impl<'a> Delivery<'a> {
             self.shared,
             self.arrive(frame, network, source, forwarding)?,
         );
-        // A frame must not meet those of another network.
+        // Frames of different networks must not be coalesced.
         if network != self.network {
             self.flush(forwarding);
             self.network = network;
@@ -229,7 +229,7 @@ impl<'a> Delivery<'a> {
         Ok(())
     }
 
-    /// The TAP for a frame of another host, whose source is noted.
+    /// Notes the source of a frame from another host and returns its TAP.
     fn arrive<'t>(
         &self,
         frame: &Frame<'_>,
@@ -249,7 +249,7 @@ impl<'a> Delivery<'a> {
         Ok(tap)
     }
 
-    /// Hands on what waits to be put together with more.
+    /// Delivers the frames waiting to be coalesced.
     pub(super) fn flush(&mut self, forwarding: &Forwarding) {
         let shared = self.shared;
         let tap = shared.tap_of(self.network, forwarding);

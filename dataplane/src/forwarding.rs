@@ -20,33 +20,33 @@ use super::activity::Activity;
 /// A map that is read for every frame, hence the fast hash.
 pub type ByPeer<T> = HashMap<PeerName, T, RandomState>;
 
-/// The TAPs of the networks this host has beside the default one.
+/// The TAPs of this host's non-default networks.
 pub type Taps = BTreeMap<Network, Arc<Tap>>;
 
-/// What is sent to one neighbour by.
+/// Everything needed to send to one neighbour.
 #[derive(Clone)]
 pub struct Egress {
     /// Its connection.
     pub conn: ConnId,
-    /// Who it is.
+    /// Its name.
     pub peer: PeerName,
-    /// What seals the datagrams.
+    /// The session that seals the datagrams.
     pub session: Arc<SendSession>,
-    /// Where they go.
+    /// The destination address.
     pub remote: SocketAddr,
-    /// Bytes of the longest datagram that goes there.
+    /// The largest datagram for this path, in bytes.
     pub limit: usize,
-    /// Whether the peer joins packets that come in pieces, and takes super-frames.
+    /// Whether the peer reassembles packets from pieces and accepts super-frames.
     pub joins: bool,
-    /// Whether the connection is used, and lives.
+    /// Whether the connection is in use and alive.
     pub activity: Arc<Activity>,
 }
 
 /// The route to one peer.
 pub struct PeerRoute {
-    /// The neighbour they go to first.
+    /// The next hop.
     pub egress: Arc<Egress>,
-    /// Notes that frames captured here are sent to that peer; only if somebody wants to know.
+    /// Records that locally captured frames are sent to this peer; set only if demand is tracked.
     pub demand: Option<Arc<Activity>>,
 }
 
@@ -60,25 +60,25 @@ pub struct Forwarding {
     pub conflicts: Vec<IpAddr>,
     /// Where each MAC is.
     pub macs: MacView,
-    /// Which addresses containers of other hosts have; none if nobody is to be answered.
+    /// The addresses of remote containers; empty if proxy replies are off.
     pub bindings: BindingView,
-    /// The way to each peer.
+    /// The route to each peer.
     pub peer_routes: ByPeer<PeerRoute>,
-    /// To whom a flooded frame is passed on, by its origin.
+    /// The next hops for a flooded frame, by origin.
     pub flood: ByPeer<Vec<Arc<Egress>>>,
     /// Neighbours frames are accepted from: their connections are established.
     pub neighbours: ByPeer<Arc<Egress>>,
-    /// Every connection that there is a key to send with for: whose questions are answered.
+    /// Every connection with a send key; only requests on these are answered.
     pub sessions: HashMap<ConnId, Arc<Egress>>,
-    /// The further networks of this host; the same map as long as they are the same.
+    /// The TAPs of this host's non-default networks; the map is replaced only when they change.
     pub taps: Arc<Taps>,
 }
 
-/// What a loop has of the snapshot: it looks for a newer one at each use, which costs next to nothing.
+/// A loop's handle to the snapshot. Each use checks for a newer one, which is nearly free.
 pub(super) type Snapshot<'a> = Cache<&'a ArcSwap<Forwarding>, Arc<Forwarding>>;
 
 impl Forwarding {
-    /// Nowhere yet.
+    /// A snapshot with no routes.
     pub fn empty(us: PeerName, dns: Ipv4Addr) -> Self {
         Self {
             us,
@@ -94,7 +94,7 @@ impl Forwarding {
         }
     }
 
-    /// What a decision on one frame rests on.
+    /// The data needed to decide where a frame goes.
     pub fn view(&self) -> View<'_> {
         View {
             us: self.us,
@@ -104,7 +104,7 @@ impl Forwarding {
         }
     }
 
-    /// The answer we may give to a frame that would be flooded, in place of the one it asks for.
+    /// The proxy reply, if any, to a request that would otherwise be flooded.
     pub fn answer(&self, frame: &Frame<'_>, network: Network) -> Option<Answer> {
         let is_reachable = |peer| self.peer_routes.contains_key(&peer);
         answer(frame, network, &self.bindings, &self.view(), is_reachable)

@@ -1,4 +1,4 @@
-//! One session that is received on, and what comes on it in pieces.
+//! A receive session and its reassembly state.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,22 +18,22 @@ use super::loss::LossReports;
 pub struct Receiver {
     /// Its connection.
     pub conn: ConnId,
-    /// Who sends on it.
+    /// The sending peer.
     pub peer: PeerName,
-    /// What opens the datagrams.
+    /// The session that opens the datagrams.
     pub session: RecvSession,
-    /// Whether the connection is used, and lives.
+    /// Whether the connection is in use and alive.
     pub activity: Arc<Activity>,
 }
 
-/// The session, which has room for pieces once any came.
+/// A session with its reassembly buffers, allocated when the first piece arrives.
 pub(super) struct Incoming {
     pub(super) receiver: Receiver,
     /// Pieces of packets that were sealed whole.
     packets: Option<Box<Reassembly>>,
     /// Fragments of messages, which were sealed one by one.
     messages: Option<Box<Reassembly>>,
-    /// Packets whose pieces came but were not those that were sent.
+    /// Reassembled packets that failed authentication.
     forged: usize,
     reports: LossReports,
 }
@@ -61,10 +61,10 @@ impl Piece {
     }
 }
 
-/// Packets and messages that did not come whole.
+/// Packets and messages that arrived incomplete.
 pub(super) struct Lost {
     pub(super) count: usize,
-    /// Whether to tell the neighbour.
+    /// Whether to report the loss to the neighbour.
     pub(super) tell: bool,
 }
 
@@ -134,14 +134,14 @@ impl Incoming {
         whole.map_err(|_| DropReason::MalformedPacket)
     }
 
-    /// Gives up packets and messages whose last piece does not come.
+    /// Discards incomplete packets and messages that have timed out.
     pub(super) fn expire(&mut self, now: Instant) {
         for pieces in self.packets.iter_mut().chain(&mut self.messages) {
             pieces.expire(now);
         }
     }
 
-    /// What was lost since this was asked last.
+    /// Losses since the last call.
     pub(super) fn take_lost(&mut self, now: Instant) -> Option<Lost> {
         let [packets, messages] = [&mut self.packets, &mut self.messages]
             .map(|pieces| pieces.as_mut().map_or(0, |pieces| pieces.take_lost()));

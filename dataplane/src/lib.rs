@@ -1,4 +1,4 @@
-//! The two loops that frames go through, on plain OS threads.
+//! The two packet-processing loops, on plain OS threads.
 //!
 //! ```text
 //!  bridge ─ TAP ─▶ capture ─ decide ─ segment ─ seal ─▶ UDP      (threads "weft-capture")
@@ -6,20 +6,19 @@
 //!  bridge ◀─ TAP ─ inject ◀─ coalesce ◀─ decide ◀─ open ◀─ UDP   (threads "weft-receive", relay too)
 //! ```
 //!
-//! The control side owns all state. What the loops need of it they read from an immutable
-//! [`Forwarding`] snapshot, which the control side replaces when something changes; what they notice
-//! (a new MAC, a heartbeat, a key worn out) they report through a bounded queue that is never waited
-//! for. So no frame allocates or waits for the control side, and a slow control side costs nothing but a report.
+//! The control side owns all state. The loops read an immutable [`Forwarding`] snapshot, which the control side
+//! replaces on every change. They report events (a new MAC, a heartbeat, a key due for rotation) through a bounded,
+//! non-blocking queue. So no frame allocates or waits for the control side, and a slow control side only loses reports.
 //!
-//! Each queue of the default network's TAP is read by a thread that waits in the read itself, which is the fastest way
-//! there is; the TAPs of all other networks by one that waits for any of them. There are as many sockets as queues, each
-//! with a thread. The kernel spreads flows over the queues and neighbours over the sockets, so each flow stays in order.
+//! Each queue of the default network's TAP has a thread that blocks in the read, which is fastest; one more thread
+//! polls the TAPs of all other networks. There are as many sockets as queues, each with a thread. The kernel spreads
+//! flows over the queues and neighbours over the sockets, so each flow stays in order.
 //!
-//! Both work in bulk: a super-frame is decided on once and leaves as a train of datagrams in one system call;
-//! what arrives together goes to the TAP together. While short frames come one by one, each goes on before the
-//! loop looks for more. On the wire each frame is sealed by itself, but for large segments of TCP, which are sealed once.
+//! Both loops batch: a super-frame gets one forwarding decision and is sent in one system call, and frames that arrive
+//! together are written to the TAP together. Short frames that arrive singly are forwarded before the next read. On the
+//! wire each frame is sealed separately, except for large TCP segments, which are sealed once.
 //!
-//! Every frame and datagram that goes no further is counted under its [`DropReason`].
+//! Every dropped frame and datagram is counted under its [`DropReason`].
 
 #![forbid(unsafe_code)]
 
@@ -69,12 +68,12 @@ pub use incoming::Receiver;
 use receivers::Receivers;
 use sources::Sources;
 
-/// Reports that may wait for the control side; more are not made (a MAC is reported again with its
-/// next frame, a heartbeat again by its sender).
+/// Capacity of the report queue. Excess reports are dropped (a MAC is reported again with its next frame, and a
+/// heartbeat is resent by its sender).
 const MAX_REPORTS: usize = 1024;
-/// The exit code when a loop has failed, as of any panic.
+/// The exit code when a loop fails, the same as for a panic.
 const FAILED: i32 = 101;
-/// How long a receive thread sleeps at the most. It holds on to retired keys until it wakes.
+/// The longest a receive thread sleeps. It keeps retired keys until it wakes.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A frame shorter than this that arrives alone, after another one that did, is probably a request or a reply. It is
 /// forwarded before checking for more frames, since that check is a system call.
@@ -82,7 +81,7 @@ const SHORT: usize = 1024;
 /// The largest datagram and the largest frame, with room for every header.
 const BUFFER: usize = 65_536 + 256;
 
-/// What the loops tell the control side.
+/// An event that the loops report to the control side.
 #[derive(Debug)]
 pub enum Report {
     /// A source MAC was seen where the table does not have it.
@@ -93,24 +92,24 @@ pub enum Report {
         conn: ConnId,
         /// Where it came from.
         from: SocketAddr,
-        /// What it says.
+        /// Its contents.
         heartbeat: Heartbeat,
     },
     /// The authentic answer to a probe.
     Probed {
         /// The connection.
         conn: ConnId,
-        /// What it says.
+        /// Its contents.
         answer: Probe,
     },
-    /// The kernel does not send datagrams of so many bytes to this connection's peer.
+    /// The kernel refuses to send datagrams of this size to the connection's peer.
     TooLong {
         /// The connection.
         conn: ConnId,
-        /// The bytes.
+        /// The size in bytes.
         size: usize,
     },
-    /// A session has sealed as much as its key should.
+    /// A session has reached its key's usage limit.
     RekeyDue {
         /// The connection.
         conn: ConnId,
@@ -128,18 +127,18 @@ pub struct Sighting {
     pub at: Location,
 }
 
-/// The running loops and the way to them.
+/// A handle to the running loops.
 pub struct DataPlane {
     shared: Arc<Shared>,
 }
 
-/// What both loops and the control side see.
+/// State shared by both loops and the control side.
 struct Shared {
-    /// What all threads send by.
+    /// The socket that all threads send on.
     socket: UdpSocket,
     /// The default network's.
     tap: Tap,
-    /// Ends the wait for the other networks' TAPs, when there are others.
+    /// Wakes the thread that polls the other networks' TAPs when that set changes.
     waker: Waker,
     forwarding: ArcSwap<Forwarding>,
     receivers: Receivers,
@@ -147,29 +146,29 @@ struct Shared {
     counters: Counters,
     /// Numbers the frames we flood, in whatever network.
     floods: FloodNumber,
-    /// The flooded frames that came, from whichever neighbour.
+    /// Flooded frames already received from any neighbour.
     duplicates: Mutex<DuplicateFilter>,
-    /// Numbers frames that go in pieces; no neighbour sees one twice while it matters.
+    /// Numbers fragmented frames; no neighbour sees a number twice while it matters.
     splits: AtomicU32,
     reports: mpsc::Sender<Report>,
-    /// MACs reported and not yet dealt with, so that a burst of frames from one makes one report.
+    /// MACs reported but not yet handled, so that a burst from one MAC causes one report.
     news: DashSet<Sighting>,
 }
 
 /// Frames and datagrams, counted since the start.
 #[derive(Default)]
 pub struct Counters {
-    /// Frames of containers of this host.
+    /// Frames captured from local containers.
     pub frames_captured: AtomicU64,
-    /// Frames for them.
+    /// Frames delivered to local containers.
     pub frames_injected: AtomicU64,
     /// Frames that were passed on from one peer to another.
     pub frames_relayed: AtomicU64,
     /// ARP requests and neighbour solicitations that we answered.
     pub arp_replies: AtomicU64,
-    /// Frames that went in pieces, being too long for a path.
+    /// Frames fragmented because they were too long for a path.
     pub frames_fragmented: AtomicU64,
-    /// Frames that came in pieces.
+    /// Frames reassembled from fragments.
     pub frames_reassembled: AtomicU64,
     /// Lost pieces that were rebuilt from parity.
     pub pieces_repaired: AtomicU64,
@@ -177,9 +176,9 @@ pub struct Counters {
     pub bytes_captured: AtomicU64,
     /// Bytes of `frames_injected`.
     pub bytes_injected: AtomicU64,
-    /// Datagrams that left.
+    /// Datagrams sent.
     pub datagrams_sent: AtomicU64,
-    /// Datagrams that came.
+    /// Datagrams received.
     pub datagrams_received: AtomicU64,
     /// Datagrams meant to be sent in one call, which had to be sent one by one.
     pub gso_fallbacks: AtomicU64,
@@ -193,7 +192,7 @@ impl Counters {
         }
     }
 
-    /// How often each reason has dropped something.
+    /// The drop count for each reason.
     pub fn drops(&self) -> impl Iterator<Item = (DropReason, u64)> + '_ {
         let counts = self.drops.iter().map(|c| c.load(Ordering::Relaxed));
         DropReason::ALL.into_iter().zip(counts)
@@ -222,8 +221,8 @@ fn add(counter: &AtomicU64, n: usize) {
     counter.fetch_add(n as u64, Ordering::Relaxed);
 }
 
-/// How many threads should work in each direction on this host: one for every four processors, which leaves most to
-/// the containers, and at most four, which is as many packets in pieces as a neighbour joins at a time.
+/// The default number of threads per direction: one per four processors, which leaves most to the containers, and at
+/// most four, which is how many packets a neighbour reassembles at a time.
 pub fn default_threads() -> NonZeroUsize {
     let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
     NonZeroUsize::new((processors / 4).min(4)).unwrap_or(NonZeroUsize::MIN)
@@ -258,7 +257,7 @@ impl DataPlane {
         Ok((Self { shared }, reported))
     }
 
-    /// Replaces what the loops forward by.
+    /// Replaces the forwarding snapshot.
     pub fn set_forwarding(&self, forwarding: Forwarding) {
         let taps = forwarding.taps.clone();
         let before = self.shared.forwarding.swap(Arc::new(forwarding));
@@ -272,17 +271,17 @@ impl DataPlane {
         self.shared.receivers.insert(index, receiver);
     }
 
-    /// Accepts them no more.
+    /// Stops accepting datagrams with this receiver index.
     pub fn retire(&self, index: ReceiverIndex) {
         self.shared.receivers.remove(|other, _| other == index);
     }
 
-    /// Accepts no more datagrams of this connection.
+    /// Stops accepting datagrams on this connection.
     pub fn uninstall(&self, conn: ConnId) {
         self.shared.receivers.remove(|_, other| other == conn);
     }
 
-    /// A sighting was dealt with: should the MAC be news again, it is reported again.
+    /// Marks a sighting as handled, so that it can be reported again.
     pub fn heard(&self, sighting: &Sighting) {
         self.shared.news.remove(sighting);
     }
@@ -292,8 +291,8 @@ impl DataPlane {
         self.shared.send_short(session, to, &heartbeat.emit());
     }
 
-    /// Sends a probe, as long as it says, through a session. Answers whether it is short enough for the
-    /// links of this host.
+    /// Sends a probe, padded to its stated size, through a session. Returns whether it fits the MTU of this host's
+    /// links.
     pub fn send_probe(&self, session: &SendSession, to: SocketAddr, probe: Probe) -> bool {
         let mut datagram = vec![0; usize::from(probe.size).max(PROBE_LEN + OVERHEAD)];
         if let Some(message) = datagram.get_mut(HEADER_LEN..HEADER_LEN + PROBE_LEN) {
@@ -303,7 +302,7 @@ impl DataPlane {
         !sent.is_err_and(|error| is_too_long(&error))
     }
 
-    /// What was counted.
+    /// The traffic counters.
     pub fn counters(&self) -> &Counters {
         &self.shared.counters
     }
@@ -363,7 +362,7 @@ impl Shared {
         Ok(())
     }
 
-    /// The TAP of a network, if this host has that.
+    /// The TAP of a network, if this host is in it.
     fn tap_of<'a>(&'a self, network: Network, forwarding: &'a Forwarding) -> Option<&'a Tap> {
         if network == Network::DEFAULT {
             Some(&self.tap)
@@ -372,13 +371,13 @@ impl Shared {
         }
     }
 
-    /// Tells the control side, unless too much is waiting there already.
+    /// Reports to the control side, unless the queue is full.
     fn report(&self, report: Report) {
         let _ = self.reports.try_send(report);
     }
 
-    /// Tells the control side of a MAC, unless that waits there already. However many there are, half of the queue is left
-    /// for heartbeats and the like.
+    /// Reports a MAC, unless it is already queued. Half of the queue is always reserved for heartbeats and other
+    /// reports.
     fn report_mac(&self, sighting: Sighting) {
         let has_room = self.reports.capacity() > self.reports.max_capacity() / 2;
         if has_room

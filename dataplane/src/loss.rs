@@ -1,7 +1,7 @@
-//! When a receiver tells its neighbour that packets in pieces are lost.
+//! Decides when a receiver reports the loss of packets sent in pieces to its neighbour.
 //!
-//! Without parity it tells of the first loss. With parity a few packets still fail, those that lose two pieces, and that
-//! costs TCP less than the loss of every single datagram would. So these are tolerated up to a share, by a token bucket.
+//! Without parity it reports the first loss. With parity, packets that lose two pieces still fail, but that costs TCP
+//! less than losing every dropped datagram would. So a token bucket tolerates a small share of these failures.
 //!
 //! Pure: the caller passes the time.
 
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// The least time between two reports, unless the neighbour has reacted to the first.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-/// One packet in so many may be lost in spite of parity. That is reached where 0.6 % of datagrams are lost at random.
+/// One packet in this many may be lost despite parity. Random loss of 0.6 % of datagrams reaches that rate.
 const TOKENS_PER_LOSS: usize = 32;
 /// Enough for two losses, which may date from before the parity.
 const FIRST_TOKENS: usize = 2 * TOKENS_PER_LOSS;

@@ -1,22 +1,22 @@
-//! Waiting for frames: for some microseconds by looking again and again, then by sleeping.
+//! Waits for frames by busy-polling for a few microseconds, then sleeping.
 //!
-//! A thread that sleeps has to be woken, and so has a processor that has nothing else to do. Under load that takes
-//! longer than it takes until the next frame comes. So a thread polls as long as frames come in short intervals, and
-//! lets others run between two looks. With less traffic it sleeps, and costs nothing.
+//! A sleeping thread has to be woken, and so does an idle processor. Under load that takes longer than the gap between
+//! frames. So a thread polls while frames arrive at short intervals, yielding between polls. With less traffic it
+//! sleeps and costs nothing.
 //!
-//! Where others have work for all processors, a thread that yields gets its turn late, while one that is woken goes
-//! first. So after a yield that took long it sleeps for a while, too.
+//! When all processors are busy, a thread that yields is scheduled late, while one that is woken runs first. So after a
+//! slow yield, polling is also suspended for a while.
 
 use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long it is polled at the most, and the longest interval between frames that makes it worth while.
+/// The longest time to poll, and the longest gap between frames for which polling pays off.
 const LONGEST: Duration = Duration::from_micros(100);
-/// How long it is not polled after a yield that took longer than that: others need the processor.
+/// How long polling is suspended after a yield that took longer than that: other threads need the processor.
 const BUSY: Duration = Duration::from_millis(20);
 
-/// What is known of the waits so far.
+/// Polling state, based on earlier waits.
 pub(super) struct Polling {
     /// Whether there is more than one processor for this process. On a single one, polling would keep senders from
     /// sending.
@@ -35,13 +35,13 @@ impl Polling {
         }
     }
 
-    /// Returns what `look` finds. It is told whether to wait for something.
+    /// Returns the result of `look`, whose argument says whether to block.
     pub(super) fn wait<T>(
         &mut self,
         mut look: impl FnMut(bool) -> io::Result<Option<T>>,
     ) -> io::Result<Option<T>> {
         if !self.possible {
-            // Without a look at the clock, which is a system call on some virtual machines.
+            // Avoids reading the clock, which is a system call on some virtual machines.
             return look(true);
         }
         let begin = Instant::now();

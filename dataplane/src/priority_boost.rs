@@ -9,16 +9,16 @@
 //!
 //! Invariant: the priority changes at most once in [`WINDOW`] frames, and is raised at most once in [`MIN_WINDOWS_BETWEEN`] windows.
 
-/// Frames, short ones too, after which it is decided anew.
+/// Frames, including short ones, between decisions.
 const WINDOW: u32 = 1024;
-/// So many long frames for each wait mean that the loop is far behind.
+/// This many long frames per wait mean that the loop is far behind.
 const BEHIND: u32 = 20;
-/// So many mean that it keeps up.
+/// This many mean that it keeps up.
 const KEEPS_UP: u32 = 3;
 /// Windows before the priority may be raised again.
 const MIN_WINDOWS_BETWEEN: u32 = 16;
 
-/// What the loop has found of late.
+/// The loop's recent load.
 #[derive(Debug, Default)]
 pub(super) struct PriorityBoost {
     frames: u32,

@@ -1,7 +1,8 @@
-//! Receive: opens each datagram, reassembles fragments, and hands frames to [`Delivery`]. Probes are answered here, so that a busy control side does not make a path look dead.
+//! Receive: opens each datagram, reassembles fragments, and hands frames to [`Delivery`]. Probes are answered here, so
+//! that a busy control side does not make a path look dead.
 //!
-//! While frames wait to be coalesced, the socket is read without blocking; once it is empty, or after
-//! some 60 reads, they are delivered. So coalescing adds hardly any delay. Short frames that arrive one by one are delivered before the next read.
+//! While frames wait to be coalesced, the socket is read without blocking. They are delivered once it is empty or after
+//! about 60 reads, so coalescing adds little delay. Short frames arriving singly are delivered before the next read.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -21,13 +22,13 @@ use super::polling::Polling;
 use super::receivers::{Lookup, Table};
 use super::{Report, SHORT, Shared, add};
 
-/// How often it is looked for pieces that wait in vain.
+/// How often incomplete reassemblies are checked for expiry.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What this loop alone owns.
+/// State private to this loop.
 struct Loop<'a> {
     shared: &'a Shared,
-    /// When it is looked next for pieces that wait in vain.
+    /// When the next expiry check is due.
     expires: Instant,
     delivery: Delivery<'a>,
 }
@@ -47,7 +48,7 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket) {
         delivery: Delivery::new(shared),
     };
     let mut polling = Polling::new();
-    // Whether what came last was short and came alone.
+    // Whether the last read returned a single short datagram.
     let mut alone = false;
     loop {
         let waits = !this.delivery.is_waiting();
@@ -59,15 +60,15 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket) {
             false => inbox.receive(socket, false).map(Some),
         };
         let receivers = receivers.load();
-        // Nothing came within the read timeout, or nothing waits there; or it is an ICMP answer to something we
-        // sent. The socket goes on.
+        // The read timed out, the socket is empty, or we got an ICMP error for something we sent. The socket remains
+        // usable.
         if received.is_err() || inbox.trains().len() == 0 {
             this.delivery.flush(forwarding.load());
             this.expire(receivers, forwarding.load());
             continue;
         }
         let comes_alone = waits && is_one_short(inbox.trains());
-        // Once for all: reading the clock is a system call on some machines, and without GRO each datagram is a train.
+        // Read the clock once: it is a system call on some machines, and without GRO each datagram is its own batch.
         let now = Instant::now();
         for (train, datagrams) in inbox.trains() {
             this.train(train, datagrams, receivers.lookup(), &mut forwarding, now);
@@ -93,7 +94,7 @@ impl Loop<'_> {
         forwarding: &mut Snapshot<'_>,
         now: Instant,
     ) {
-        // An empty datagram is none that a peer sends.
+        // Peers never send empty datagrams.
         let datagrams = datagrams.chunks_mut(train.size.max(1));
         let counters = &self.shared.counters;
         add(&counters.datagrams_received, datagrams.len());
@@ -174,7 +175,7 @@ impl Loop<'_> {
         }
     }
 
-    /// Takes a piece of a packet, and what is in the packet once that is whole.
+    /// Handles a piece of a packet, and the packet's contents once it is complete.
     fn piece(
         &mut self,
         incoming: &mut Incoming,
@@ -194,8 +195,7 @@ impl Loop<'_> {
         self.delivery.message(parse(message)?, peer, forwarding)
     }
 
-    /// Sends an answer to where the question came from. The peer may have our key before we have its:
-    /// it asks again.
+    /// Replies to the request's source address. The peer may have our key before we have its key; it then retries.
     fn answer<const N: usize>(
         &self,
         conn: ConnId,
@@ -208,7 +208,7 @@ impl Loop<'_> {
         }
     }
 
-    /// Gives up frames whose last piece does not come.
+    /// Discards incomplete frames that have timed out.
     fn expire(&mut self, receivers: &Table, forwarding: &Forwarding) {
         let now = Instant::now();
         if now < self.expires {
@@ -226,7 +226,7 @@ fn parse(message: &[u8]) -> Result<Message<'_>, DropReason> {
     Message::parse(message).map_err(|_| DropReason::MalformedPacket)
 }
 
-/// Counts packets of a session that did not come whole, and tells the neighbour, which then adds parity or sends frames one by one.
+/// Counts and reports a session's incomplete packets; the neighbour then adds parity or sends frames one by one.
 fn note_loss(shared: &Shared, incoming: &mut Incoming, forwarding: &Forwarding, now: Instant) {
     let Some(lost) = incoming.take_lost(now) else {
         return;
@@ -238,7 +238,7 @@ fn note_loss(shared: &Shared, incoming: &mut Incoming, forwarding: &Forwarding, 
     }
 }
 
-/// Frames are taken only over established connections: before, the rings may still differ.
+/// Frames are accepted only on established connections: until then the rings may differ.
 fn accepts(forwarding: &Forwarding, peer: PeerName) -> Result<(), DropReason> {
     if forwarding.neighbours.contains_key(&peer) {
         Ok(())

@@ -1,7 +1,7 @@
-//! The sessions that are received on, by receiver index, for all receive threads.
+//! The receive sessions by receiver index, shared by all receive threads.
 //!
-//! A neighbour's datagrams come to one socket, so one thread uses its session. But a neighbour that changes its address,
-//! or somebody who replays its datagrams, may come to another one. Hence each session has a lock, and one replay window.
+//! A neighbour's datagrams arrive on one socket, so one thread uses its session. But after an address change, or in a
+//! replay, they may arrive on another. So each session has a lock and a single replay window.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,11 +18,11 @@ use super::incoming::{Incoming, Receiver};
 #[derive(Default, Clone)]
 pub(super) struct Table(HashMap<ReceiverIndex, (ConnId, Arc<Mutex<Incoming>>), RandomState>);
 
-/// The present [`Table`]. Changing it waits for no thread.
+/// The current [`Table`]. Updates never block on a thread.
 #[derive(Default)]
 pub(super) struct Receivers(ArcSwap<Table>);
 
-/// Finds the sessions of a train of datagrams. Nearly always they are all the same, which is locked once.
+/// Looks up the sessions for a batch of datagrams. They nearly always share one session, which is locked once.
 pub(super) struct Lookup<'a> {
     table: &'a Table,
     last: Option<(ReceiverIndex, MutexGuard<'a, Incoming>)>,

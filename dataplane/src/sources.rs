@@ -1,7 +1,7 @@
 //! The source address for datagrams to a neighbour: the one that its own datagrams arrive at, since a firewall or NAT
 //! in between may drop any other.
 //!
-//! Invariant: only authentic datagrams count, and reading waits for nobody.
+//! Invariant: only authentic datagrams count, and reads never block.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,12 +13,12 @@ use weft_net::datagrams::UdpPath;
 /// Senders that are remembered: more than a peer has neighbours. They are asked again every few seconds.
 const MAX: usize = 1024;
 
-/// The address each neighbour uses of ours.
+/// The local address that each neighbour sends to.
 #[derive(Debug, Default)]
 pub(super) struct Sources(ArcSwap<HashMap<SocketAddr, IpAddr, RandomState>>);
 
 impl Sources {
-    /// Something authentic came from there to this address of ours.
+    /// Records that an authentic datagram from `from` arrived at the local address `to`.
     pub(super) fn note(&self, from: SocketAddr, to: Option<IpAddr>) {
         let Some(to) = to.filter(|to| self.0.load().get(&from) != Some(to)) else {
             return;
@@ -26,7 +26,7 @@ impl Sources {
         self.0.rcu(|known| {
             let mut next = match known.len() {
                 0..MAX => HashMap::clone(known),
-                // Those that are still in use are back soon.
+                // Entries still in use are relearned soon.
                 _ => HashMap::default(),
             };
             next.insert(from, to);
@@ -34,7 +34,7 @@ impl Sources {
         });
     }
 
-    /// How to send there.
+    /// The source and destination addresses for sending to `to`.
     pub(super) fn way(&self, to: SocketAddr) -> UdpPath {
         let from = self.0.load().get(&to).copied();
         UdpPath { to, from }
