@@ -1,4 +1,4 @@
-//! What gossip brings of other peers, and what it wants sent to them.
+//! Handles gossip events: changes from other peers, and messages to send to them.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ impl Peer {
         match event {
             Event::Send { to, bytes } => {
                 if let Err(error) = self.router.send_gossip(to, bytes, now) {
-                    debug!(peer = %to, %error, "gossip not sent; the next comparison makes up for it");
+                    debug!(peer = %to, %error, "gossip not sent; the next anti-entropy round will repair this");
                 }
             }
             Event::Change(change) => self.on_change(change, now),
@@ -86,7 +86,7 @@ impl Peer {
         }
     }
 
-    /// A peer is there; all it says is told next.
+    /// A peer has appeared; its entries follow.
     fn on_live(&mut self, peer: PeerName, now: Instant) {
         if self.runs.confirm(peer) {
             self.forget(peer, now);
@@ -103,7 +103,7 @@ impl Peer {
         self.router.handle_peer_gone(peer, now);
     }
 
-    /// Forgets what a peer said of its connections and containers.
+    /// Forgets the connections and containers that a peer published.
     fn forget(&mut self, peer: PeerName, now: Instant) {
         self.links.forget(peer);
         self.are_names_new |= self.names.drop_origin(peer) > 0;

@@ -1,4 +1,4 @@
-//! What a peer wants of its host.
+//! The effects that a peer asks its host to carry out.
 
 use thiserror::Error;
 use weft_gossip::{Entry, PublishError};
@@ -6,41 +6,41 @@ use weft_wire::{Malformed, PeerName};
 
 use weft_router::macs::local::Key;
 
-/// Something for the host to do or to know, from [`crate::Peer::poll_effect`]. To be carried out in this order.
+/// An action or notification for the host, from [`crate::Peer::poll_effect`]. Handle effects in order.
 #[derive(Debug)]
 pub enum Effect {
-    /// What the router wants of connections, keys and the data plane, or tells of a peer.
+    /// A router event about connections, keys, the data plane or a peer.
     Router(weft_router::Event),
-    /// What the allocator wants kept, sent or answered, or tells of a pool or an address.
+    /// An allocator event: something to persist, send or answer, or news of a pool or an address.
     Ipam(Box<weft_ipam::Event>),
-    /// The names of this host's containers are others now: keep them.
+    /// The names of this host's containers changed: persist them.
     KeepNames,
-    /// The MAC table has this MAC elsewhere, or it is registered from now on: have the bridge follow.
+    /// This MAC moved in the MAC table or became registered: update the bridge.
     Place(Key),
-    /// Find out behind which ports of the bridges these MACs are, for [`crate::Peer::handle_port`].
+    /// Look up the bridge ports of these MACs, for [`crate::Peer::handle_port`].
     FindPorts(Vec<Key>),
     /// A peer publishes this: a network, a password, a policy, or a container's labels.
     Published(PeerName, Entry),
-    /// It does not say it any more.
+    /// A peer withdrew this entry.
     Withdrawn(PeerName, Entry),
-    /// The peer is gone, or is about to say all anew: forget what it published.
+    /// The peer is gone or is about to republish everything: forget what it published.
     Forget(PeerName),
-    /// A new run of this peer has begun, with this number: keep it.
+    /// A new run of this peer has begun with this number: persist it.
     Renewed(u64),
-    /// Something is not as it should be.
+    /// Something went wrong.
     Trouble(Trouble),
 }
 
-/// What is not as it should be, for people.
+/// A problem to report to the operator.
 #[derive(Debug, Error)]
 pub enum Trouble {
-    /// A peer's allocator sends what ours cannot read.
+    /// A peer's allocator sent a message that ours cannot parse.
     #[error("malformed address message of {0}")]
     Message(PeerName, #[source] Malformed),
     /// A container's name that another peer published is not answered here.
     #[error("a published name is ignored")]
     Name(#[from] weft_dns::SetError),
-    /// Others are not told something of this peer.
+    /// An entry of this peer could not be published.
     #[error("not published")]
     Publish(#[from] PublishError),
     /// There are more MACs than the table has room for.

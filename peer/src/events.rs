@@ -1,4 +1,4 @@
-//! What the router and the allocator want of the other machines.
+//! Dispatches router and allocator events to the other state machines.
 
 use std::time::Instant;
 
@@ -11,8 +11,7 @@ use weft_wire::control::RefusalReason;
 
 use crate::{Effect, Peer, Trouble};
 
-/// Messages that begin with this byte are between hosts. Those between allocators begin with their version, which is
-/// far below.
+/// The first byte of host-to-host messages. Allocator messages begin with their version, which is much lower.
 pub const HOST_MESSAGE: u8 = b'?';
 
 impl Peer {
@@ -71,10 +70,10 @@ impl Peer {
         match &event {
             IpamEvent::Announce { pool, digest } => return self.announce_ring(*pool, *digest, now),
             IpamEvent::Synced { peer } => return self.router.set_synced(*peer, now),
-            // A conflict may be over with this.
+            // This may have resolved a conflict.
             IpamEvent::Persist(_) => self.is_forwarding_old = true,
             IpamEvent::Forget(pool) => self.gossip.withdraw(&Topic::Ring(pool.to_string()), now),
-            // The container is cut off: the data plane lets it speak no more, and its names go.
+            // The container is cut off: the data plane drops its traffic, and its names are removed.
             IpamEvent::Conflict { container, .. } => {
                 self.is_forwarding_old = true;
                 let filter = Filter {

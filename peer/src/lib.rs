@@ -1,5 +1,4 @@
-//! A whole peer without its host: router, address allocator, names, MACs and gossip, and what each of them
-//! means for the others.
+//! A complete peer without its host: router, address allocator, names, MACs and gossip, and the wiring between them.
 //!
 //! ```text
 //!   bytes of peers,      ┌───────────────────────────────────────────────┐   Effect: sockets, disk,
@@ -7,15 +6,15 @@
 //!                        └───────────────────────────────────────────────┘
 //! ```
 //!
-//! The machines never call each other. Whatever one wants of another is done here; what is left for the host to do
-//! comes out as an [`Effect`]. The router's program carries effects out on a real host, and the simulation of whole
-//! clusters (`tests/cluster`) on a simulated one, so both run the same code.
+//! The state machines never call each other; this crate passes events between them. Work for the host comes out as an
+//! [`Effect`]. The router program carries effects out on a real host and the cluster simulation (`tests/cluster`) on a
+//! simulated one, so both run the same code.
 //!
 //! Nothing here opens a socket, reads a clock or waits.
 //!
-//! Start with [`Peer::poll_effect`], then `events.rs`: what the router and the allocator want. `changes.rs` has what
-//! other peers say, `links.rs` who is connected with whom, `names.rs` and `macs.rs` the containers, and `runs.rs` what
-//! happens if another peer has our name.
+//! Start with [`Peer::poll_effect`], then `events.rs` for router and allocator events. `changes.rs` handles gossip from
+//! other peers, `links.rs` the topology, `names.rs` and `macs.rs` the containers, and `runs.rs` the case where another
+//! peer has our name.
 #![forbid(unsafe_code)]
 
 mod changes;
@@ -42,35 +41,34 @@ pub use links::Links;
 pub use macs::{Key, Macs};
 pub use runs::Duplicate;
 
-/// Changes of other peers that are taken in before [`Peer::poll_effect`] lets others have their turn: they come in
-/// bursts.
+/// Changes from other peers to process before [`Peer::poll_effect`] yields, since they come in bursts.
 const MAX_CHANGES: usize = 64;
 
-/// What a peer is told at its start.
+/// A peer's startup settings.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The peer's name.
     pub name: PeerName,
-    /// What it says of itself.
+    /// The information it publishes about itself.
     pub info: PeerInfo,
     /// The domain of containers' names; none without DNS.
     pub domain: Option<Domain>,
-    /// Whether peers tell each other which MACs they have.
+    /// Whether peers gossip their MACs.
     pub mac_gossip: bool,
     /// The number of this run, greater than that of any run before.
     pub generation: u64,
-    /// What the host has others told beside this: its networks.
+    /// Additional entries that the host publishes: its networks.
     pub said: Vec<Entry>,
 }
 
-/// All of one peer but its host.
+/// A complete peer, without its host.
 pub struct Peer {
-    /// The router. Whatever is called here, [`Peer::poll_effect`] comes after it.
+    /// The router. Call [`Peer::poll_effect`] after every call to it.
     pub router: Router,
-    /// The address allocator, of which the same is true.
+    /// The address allocator; the same rule applies.
     pub ipam: Pools,
     settings: Settings,
-    /// What the host has others told, to be said again if gossip begins anew.
+    /// The host's entries, to republish if gossip restarts.
     said: BTreeMap<Topic, Entry>,
     gossip: Gossip,
     names: NameTable,
@@ -86,10 +84,10 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Puts a peer together.
+    /// Creates a peer.
     ///
     /// # Errors
-    /// There is more to say of this peer than gossip can carry.
+    /// This peer's entries exceed what gossip can carry.
     pub fn new(
         mut settings: Settings,
         (router, ipam): (Router, Pools),
@@ -118,14 +116,13 @@ impl Peer {
         })
     }
 
-    /// What the host is to do next; nothing once all is done, or others should have their turn
-    /// ([`Self::has_effects`]).
+    /// The next effect for the host; `None` when there are none left or it is time to yield ([`Self::has_effects`]).
     pub fn poll_effect(&mut self, now: Instant) -> Option<Effect> {
         loop {
             if let Some(effect) = self.effects.pop_front() {
                 return Some(effect);
             } else if let Some(event) = self.ipam.poll_event() {
-                // Before the router's, so that one question of a peer is answered before the next is looked at.
+                // Before router events, so that a peer's request is answered before its next one is handled.
                 self.on_ipam(event, now);
             } else if let Some(event) = self.router.poll_event() {
                 self.on_router(event, now);
@@ -148,7 +145,7 @@ impl Peer {
         !self.effects.is_empty() || self.gossip.has_events()
     }
 
-    /// Does what is due.
+    /// Runs the timers that are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.router.handle_timeout(now);
         self.ipam.handle_timeout(now);
@@ -167,7 +164,7 @@ impl Peer {
         all.into_iter().flatten().min()
     }
 
-    /// Forgets MACs and peers that are no longer heard of. To be called every few seconds.
+    /// Expires stale MACs and peers. Call every few seconds.
     pub fn maintain(&mut self, now: Instant) {
         self.age_macs(now);
         self.drop_unconfirmed(now);
@@ -175,7 +172,7 @@ impl Peer {
         self.count_targets(now);
     }
 
-    /// Tells all others that this peer leaves. To be called before the connections are closed.
+    /// Announces that this peer is leaving. Call before closing the connections.
     pub fn say_farewell(&mut self, now: Instant) {
         self.gossip.withdraw_all(now);
     }
@@ -198,12 +195,12 @@ impl Peer {
         self.settings.info = info;
     }
 
-    /// Whether frames are to be forwarded otherwise since this was last asked.
+    /// Whether forwarding has changed since the last call.
     pub fn take_forwarding_change(&mut self) -> bool {
         std::mem::take(&mut self.is_forwarding_old)
     }
 
-    /// Whether some name is new or gone since this was last asked.
+    /// Whether a name was added or removed since the last call.
     pub fn take_name_change(&mut self) -> bool {
         std::mem::take(&mut self.are_names_new)
     }
@@ -213,12 +210,12 @@ impl Peer {
         &self.names
     }
 
-    /// What is known of MACs.
+    /// The MAC state.
     pub fn macs(&self) -> &Macs {
         &self.macs
     }
 
-    /// What other peers say of themselves and of their connections.
+    /// The peer information and connections that other peers publish.
     pub fn links(&self) -> &Links {
         &self.links
     }
@@ -228,7 +225,7 @@ impl Peer {
         self.gossip.counters()
     }
 
-    /// Everybody that messages between machines get to now, without us.
+    /// The peers that control messages currently reach, excluding this one.
     pub fn reachable(&self) -> BTreeSet<PeerName> {
         self.router.routes().control.keys().copied().collect()
     }
@@ -240,7 +237,7 @@ impl Peer {
     }
 }
 
-/// Begins to gossip, with all that this peer says from the first moment on.
+/// Starts gossip with all of this peer's entries already published.
 fn begin_gossip(
     settings: &Settings,
     said: &BTreeMap<Topic, Entry>,

@@ -1,7 +1,7 @@
-//! Connections between gossip and the router: ours as others should see them, and theirs as routes and dials
-//! need them.
+//! Passes link state between gossip and the router: publishes our connections, and supplies those of other peers for
+//! routing and dialling.
 //!
-//! Gossip brings many entries of one peer at once; the router is told of each peer once for all of them.
+//! Gossip delivers many entries of a peer at once; the router gets one update per peer for all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -16,44 +16,44 @@ use weft_wire::{Cidr, Nickname, PeerName};
 
 use crate::Peer;
 
-/// What peers say of themselves and of their connections.
+/// The peer information and connections that peers publish.
 #[derive(Debug, Default)]
 pub struct Links {
     info: BTreeMap<PeerName, PeerInfo>,
     said: weft_gossip::Links,
-    /// What peers were called that are gone: people still know them by that.
+    /// Nicknames of departed peers, which people still know them by.
     former: BTreeMap<PeerName, Nickname>,
     /// Our own connections as last published.
     published: BTreeMap<PeerName, Link>,
     /// The port each neighbour says it listens on.
     ports: BTreeMap<PeerName, u16>,
-    /// Peers that said something new of their connections, and peers that others have another address of:
-    /// the router is still to be told.
+    /// Peers whose connections changed, and peers whose addresses as seen by others changed. The router has not been
+    /// updated yet.
     relinked: BTreeSet<PeerName>,
     readdressed: BTreeSet<PeerName>,
     /// The subnets this host is in.
     subnets: Vec<Cidr>,
-    /// Bounds of which it was said that there is more than they allow.
+    /// Limits that have already been logged as exceeded.
     warned: BTreeSet<&'static str>,
 }
 
 impl Links {
-    /// What each other peer says of itself.
+    /// The information that each other peer publishes about itself.
     pub fn info(&self) -> &BTreeMap<PeerName, PeerInfo> {
         &self.info
     }
 
-    /// What peers were called that are gone.
+    /// Nicknames of departed peers.
     pub fn former(&self) -> &BTreeMap<PeerName, Nickname> {
         &self.former
     }
 
-    /// Our own connections as others are told of them.
+    /// Our own connections as published.
     pub fn published(&self) -> impl Iterator<Item = (PeerName, &Link)> {
         self.published.iter().map(|(peer, link)| (*peer, link))
     }
 
-    /// The connections another peer tells of.
+    /// The connections that another peer publishes.
     pub fn of(&self, peer: PeerName) -> impl Iterator<Item = (PeerName, &Link)> {
         self.said.of(peer)
     }
@@ -96,7 +96,7 @@ impl Links {
         self.said.forget(peer);
     }
 
-    /// Has all of our connections published anew.
+    /// Forces all our connections to be republished.
     pub(crate) fn unpublish(&mut self) {
         self.published.clear();
     }
@@ -108,7 +108,7 @@ impl Peer {
         self.links.subnets = subnets;
     }
 
-    /// How often something of other peers was left out because of a bound, by what that means for it.
+    /// How often data from other peers was ignored because of a limit, by consequence.
     pub fn left_out(&self) -> [(&'static str, u64); 3] {
         [
             ("unrouted", self.router.topology().left_out()),
@@ -135,8 +135,8 @@ impl Peer {
         }
     }
 
-    /// Tells the router what is new of connections and addresses, once for all that gossip brought;
-    /// whether there was anything.
+    /// Passes changed connections and addresses to the router, once per batch of gossip. Returns whether there were
+    /// any.
     pub(crate) fn tell_router(&mut self, now: Instant) -> bool {
         let relinked = std::mem::take(&mut self.links.relinked);
         let readdressed = std::mem::take(&mut self.links.readdressed);
@@ -150,7 +150,7 @@ impl Peer {
         !relinked.is_empty() || !readdressed.is_empty()
     }
 
-    /// Says once of each bound that what is beyond it is left out; how often is in [`Self::left_out`].
+    /// Warns once for each exceeded limit; the counts are in [`Self::left_out`].
     fn warn_of_bounds(&mut self) {
         for (reason, times) in self.left_out() {
             if times == 0 || !self.links.warned.insert(reason) {
@@ -170,7 +170,7 @@ impl Peer {
         }
     }
 
-    /// Tells the router what a peer says of its connections; only once it has said who it is.
+    /// Passes a peer's connections to the router, but only once its peer information is known.
     fn tell_links(&mut self, peer: PeerName, now: Instant) {
         if !self.links.info.contains_key(&peer) {
             return;
@@ -184,8 +184,8 @@ impl Peer {
         self.router.handle_links(peer, links, now);
     }
 
-    /// Tells the router where a peer may be reached: where it says itself, and where others have. What
-    /// discovery dials.
+    /// Gives the router the addresses for discovery to dial: those a peer advertises, and those at which others have
+    /// reached it.
     fn tell_addresses(&mut self, peer: PeerName, now: Instant) {
         if peer == self.settings.name {
             return;

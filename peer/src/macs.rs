@@ -1,4 +1,4 @@
-//! What the machines know of MACs, and what others are told of those on this host.
+//! The MAC table, and the publishing of this host's MACs.
 //!
 //! ```text
 //!   frames seen ────┐                       ┌──▶ Effect::Place: the host's bridge
@@ -6,8 +6,8 @@
 //!   registrations ──┘                       └──▶ local MACs ─▶ gossip
 //! ```
 //!
-//! Invariant: whatever moves a MAC in the table goes through [`Peer::place`], so that host, data plane and other peers
-//! follow.
+//! Invariant: every move of a MAC in the table goes through [`Peer::place`], so that the host, the data plane and other
+//! peers stay in sync.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -23,7 +23,7 @@ use crate::{Effect, Peer, Trouble};
 
 pub use weft_router::macs::local::Key;
 
-/// All that is known of MACs.
+/// All MAC state.
 #[derive(Debug, Default)]
 pub struct Macs {
     table: MacTable,
@@ -32,7 +32,7 @@ pub struct Macs {
 }
 
 impl Macs {
-    /// With the MACs and addresses of containers that are attached already.
+    /// Starts with the MACs and addresses of containers that are already attached.
     pub fn new(registered: impl IntoIterator<Item = (Key, Vec<IpAddr>)>, now: Instant) -> Self {
         let mut macs = Self::default();
         for (key, addresses) in registered {
@@ -43,7 +43,7 @@ impl Macs {
                 macs.table.claim(network, mac, at, kind, now);
             }
         }
-        // They are among what is said from the first moment on.
+        // They are part of the initial gossip entries.
         while macs.local.poll_event().is_some() {}
         macs
     }
@@ -58,7 +58,7 @@ impl Macs {
         &self.bindings
     }
 
-    /// What others are told of the MACs of this host, all of it.
+    /// All gossip entries for this host's MACs.
     pub(crate) fn entries(&self) -> Vec<Entry> {
         let published = self.local.published();
         let entry = |(key, kind, addresses): (Key, Kind, &[_])| entry(key, kind, addresses);
@@ -69,8 +69,8 @@ impl Macs {
 impl Peer {
     /// A frame came from where the MAC table does not expect its sender.
     ///
-    /// What comes from a peer that is not known is not learned: it may be the last of one that just left,
-    /// whose MACs nobody would take out of the table any more.
+    /// MACs from unknown peers are not learned: the frame may be the last from a peer that just left, and nothing would
+    /// remove its MACs from the table.
     pub fn handle_sighting(&mut self, (network, mac): Key, at: Location, now: Instant) {
         if at.peer().is_none_or(|peer| self.links.knows(peer)) {
             let learned = self.macs.table.learn(network, mac, at, now);
@@ -78,10 +78,10 @@ impl Peer {
         }
     }
 
-    /// A container of this host has this MAC and these addresses from now on.
+    /// Registers the MAC and addresses of a local container.
     ///
     /// # Errors
-    /// There are too many; the container is reached all the same once it has sent something.
+    /// There are too many; the container is still reachable once it has sent a frame.
     pub fn register_mac(
         &mut self,
         key: Key,
@@ -98,7 +98,7 @@ impl Peer {
         Ok(())
     }
 
-    /// No container of this host has this MAC any more.
+    /// Unregisters the MAC of a local container.
     pub fn unregister_mac(&mut self, key: Key, now: Instant) {
         self.macs.local.forget(key);
         self.withdraw_mac(key, Location::Local, now);
@@ -116,7 +116,7 @@ impl Peer {
         }
     }
 
-    /// Something is to be said of this host's MACs.
+    /// Handles an event about this host's MACs.
     pub(crate) fn on_local_macs(&mut self, event: local::Event, now: Instant) {
         if !self.settings.mac_gossip {
             return;
@@ -147,7 +147,7 @@ impl Peer {
         let claimed = self.macs.table.claim(network, mac, at, kind, now);
         self.follow(key, claimed, now);
         if claimed == Learned::Known && kind == Kind::Registered && !was_registered {
-            // It is where it was, and no frame moves it from here on.
+            // The MAC has not moved, but from now on learning cannot move it.
             self.place(key, now);
         }
         let left_out = self.macs.bindings.bind(network, mac, at, addresses);
@@ -165,7 +165,7 @@ impl Peer {
         }
     }
 
-    /// MACs that nobody has seen for long go.
+    /// Expires MACs that have not been seen for a long time.
     pub(crate) fn age_macs(&mut self, now: Instant) {
         for (network, mac, _) in self.macs.table.age_out(now) {
             self.place((network, mac), now);
@@ -181,7 +181,7 @@ impl Peer {
         }
     }
 
-    /// Has everything follow what the table made of a sighting or a claim.
+    /// Propagates the table's response to a sighting or a claim.
     fn follow(&mut self, key: Key, learned: Learned, now: Instant) {
         let at = self.macs.table.lookup(key.0, key.1);
         match learned {
@@ -193,7 +193,7 @@ impl Peer {
         self.place(key, now);
     }
 
-    /// A MAC is elsewhere now, or nowhere.
+    /// Propagates the move or removal of a MAC.
     fn place(&mut self, key: Key, now: Instant) {
         self.is_forwarding_old = true;
         let at = self.macs.table.lookup(key.0, key.1);

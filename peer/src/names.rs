@@ -1,4 +1,4 @@
-//! The names of containers: ours as others are told of them, and theirs.
+//! Container names: publishes ours and imports those of other peers.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -10,7 +10,7 @@ use weft_wire::PeerName;
 
 use crate::{Effect, Peer, Trouble};
 
-/// A name as others are told of it.
+/// The gossip entry for a name.
 pub(crate) fn entry(record: &Record) -> Entry {
     Entry::Name {
         fqdn: record.name.to_string(),
@@ -38,7 +38,7 @@ impl Peer {
         Ok(())
     }
 
-    /// Takes away the names of this host's containers that match; how many there were.
+    /// Removes the matching names of local containers and returns how many there were.
     pub fn remove_names(&mut self, filter: &Filter, now: Instant) -> usize {
         let removed = self.names.remove_own(filter);
         for record in &removed {

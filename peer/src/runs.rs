@@ -1,15 +1,15 @@
-//! Runs of this peer: gossip that is begun anew, because another run with our name is newer than ours.
+//! Runs of this peer: restarts gossip when another run with our name is newer than ours.
 //!
 //! Two live routers have the same name after a disk was copied. Both notice by gossip, where the newer of two runs
 //! hides the older one. The router that started first begins a run that is newer still; the other one sees it and
 //! leaves the mesh, while its own containers keep talking to each other. Peers can also know a later run of ours
 //! because the disk was restored from a backup, or because the clock is behind.
 //!
-//! What peers said is told again when gossip begins anew; until it is, what was known stands, so that names do not
-//! flicker.
+//! Peers' entries are received again after gossip restarts. Until then the old ones stay in effect, so that names do
+//! not flap.
 //!
-//! Invariants: who came first is decided by start time and run number alone, so both decide alike; a peer that is not
-//! told of again within [`UNREACHABLE_TIMEOUT`] is gone.
+//! Invariants: only start time and run number decide which router came first, so both agree; a peer that is not
+//! confirmed within [`UNREACHABLE_TIMEOUT`] is gone.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -20,8 +20,8 @@ use weft_wire::PeerName;
 
 use crate::{Effect, Peer, begin_gossip};
 
-/// After so long without a word of the other one it is gone. One that keeps off the mesh is back after a
-/// minute, and then hears within seconds.
+/// The duplicate counts as gone after this much silence. A router that has left the mesh returns after a minute, and
+/// then hears of the other within seconds.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Another router with our name.
@@ -30,14 +30,14 @@ pub struct Duplicate {
     /// When it was last heard of.
     seen: Instant,
     generation: u64,
-    /// The other one, for people.
+    /// A human-readable description of the other router.
     who: String,
     /// We started first.
     is_ours: bool,
 }
 
 impl Duplicate {
-    /// What that means and what to do, for people.
+    /// A warning that explains the conflict and what to do.
     pub fn warning(&self) -> String {
         let what = match self.is_ours {
             true => "this one started first and goes on",
@@ -55,10 +55,10 @@ impl Duplicate {
 /// Which run of ours this is, and what is left of the one before.
 #[derive(Debug)]
 pub(crate) struct Runs {
-    /// The greatest number that any peer's run can have by now.
+    /// The highest run number that any peer can have by now.
     latest: u64,
     duplicate: Option<Duplicate>,
-    /// Peers that gossip told of before it was begun anew, and not since.
+    /// Peers known before gossip restarted and not confirmed since.
     unconfirmed: BTreeSet<PeerName>,
     renewed: Instant,
 }
@@ -73,7 +73,7 @@ impl Runs {
         }
     }
 
-    /// A peer is told of; whether it was known from before gossip was begun anew.
+    /// Confirms a peer; returns whether it was known from before gossip restarted.
     pub(crate) fn confirm(&mut self, peer: PeerName) -> bool {
         self.unconfirmed.remove(&peer)
     }
@@ -85,13 +85,13 @@ impl Peer {
         self.runs.duplicate.as_ref()
     }
 
-    /// Sets the greatest number that a run of any peer can have by now. One that is beyond is not believed.
+    /// Sets the highest run number that any peer can have by now. Higher ones are rejected.
     pub fn set_latest(&mut self, generation: u64) {
         self.runs.latest = generation;
         self.gossip.set_latest(generation);
     }
 
-    /// A run of our name that is not ours is newer than ours.
+    /// Handles a newer run by another router with our name.
     pub(crate) fn on_duplicate(&mut self, generation: u64, other: &PeerInfo, now: Instant) {
         let us = &self.settings.info;
         let is_ours = (us.started, us.uid) < (other.started, other.uid);
@@ -116,7 +116,7 @@ impl Peer {
         self.router.hold_off(&why, now);
     }
 
-    /// Others know a run of ours that is newer by its number and has left. They take what we say now for outdated.
+    /// Other peers know a departed run of ours with a higher number, so they treat our entries as outdated.
     pub(crate) fn on_outrun(&mut self, generation: u64, now: Instant) {
         info!(
             generation,
@@ -125,7 +125,7 @@ impl Peer {
         self.renew(generation, now);
     }
 
-    /// What time brings: the other one is forgotten; and where it was first and is gone, we are the one.
+    /// Expires the duplicate. If it started first and is now gone, this router takes over the name.
     pub(crate) fn end_duplicate(&mut self, now: Instant) {
         let gone =
             |other: &mut Duplicate| now.saturating_duration_since(other.seen) > DUPLICATE_TIMEOUT;
@@ -138,7 +138,7 @@ impl Peer {
         }
     }
 
-    /// Peers that went while gossip was begun anew: nobody else tells of their end.
+    /// Drops peers that left while gossip restarted, since nothing else reports their departure.
     pub(crate) fn drop_unconfirmed(&mut self, now: Instant) {
         if now.saturating_duration_since(self.runs.renewed) > UNREACHABLE_TIMEOUT {
             for peer in std::mem::take(&mut self.runs.unconfirmed) {
@@ -147,7 +147,7 @@ impl Peer {
         }
     }
 
-    /// Begins gossip anew, as a restart of the router would, with a run that is newer than `above`.
+    /// Restarts gossip, as a router restart would, with a run newer than `above`.
     fn renew(&mut self, above: u64, now: Instant) {
         let generation = above.max(self.settings.generation).saturating_add(1);
         self.settings.generation = generation;

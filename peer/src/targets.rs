@@ -1,6 +1,6 @@
-//! How many other peers this one was told of: the allocator divides the first ring among a majority of them.
+//! Counts the other peers among the targets: the allocator divides the first ring among a majority of them.
 //!
-//! One list for all hosts has each host's own name in it, and a peer may be named twice.
+//! A list shared by all hosts includes each host's own name, and a peer may be listed twice.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -20,7 +20,7 @@ pub(crate) struct TargetCount {
 }
 
 impl TargetCount {
-    /// How many others there are, if that is something new.
+    /// The number of other peers, if it has changed.
     fn count(&mut self, us: PeerName, targets: &[TargetStatus]) -> Option<usize> {
         self.ours
             .retain(|ours| targets.iter().any(|t| t.target == *ours));
@@ -28,7 +28,7 @@ impl TargetCount {
             match status.state {
                 TargetState::Suspended => self.ours.insert(status.target.clone()),
                 TargetState::Connected => self.ours.remove(&status.target),
-                // Nothing new is known until it has led somewhere.
+                // Nothing new is known until the dial has a result.
                 TargetState::Waiting | TargetState::Dialling => continue,
             };
         }
@@ -42,12 +42,12 @@ impl TargetCount {
 }
 
 impl Peer {
-    /// Tells the allocator how many other peers we were told of, if that is another number than before.
+    /// Passes the number of other target peers to the allocator, if it has changed.
     pub(crate) fn count_targets(&mut self, now: Instant) {
         let targets = self.router.targets();
         if let Some(others) = self.targets.count(self.settings.name, &targets) {
             self.ipam.set_targets(others);
-            // A ring that was waited for may be possible now.
+            // A pending bootstrap may be possible now.
             self.ipam.handle_timeout(now);
         }
     }
