@@ -1,4 +1,4 @@
-//! Every `weft` command that a message, the README or a page of the docs gives is one that there is.
+//! Checks that every `weft` command mentioned in a message, the README or the docs exists.
 
 use std::ffi::OsString;
 use std::fs;

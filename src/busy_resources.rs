@@ -1,21 +1,21 @@
-//! Waiting for what a killed router still holds.
+//! Waits for resources that a killed router still holds.
 //!
-//! The kernel takes a process's locks, devices and ports back one after another, some of them after the process
-//! is gone to the eye. So who launches a router right behind a `kill -9` would be told that one is running.
-//! Invariant: only what is *taken* is waited for, and never longer than [`RELEASE_TIMEOUT`]; any other error comes at once.
+//! The kernel releases a process's locks, devices and ports one by one, some after the process appears to be gone. So
+//! launching a router right after a `kill -9` would report that one is running. Invariant: only *busy* resources are
+//! waited for, and never longer than [`RELEASE_TIMEOUT`]; any other error is returned at once.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-/// How long a process that is ending may keep what it holds. Longer means that somebody lives on with it.
+/// How long an exiting process may hold its resources. Any longer, and the holder is alive.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
 
-/// Takes something as soon as nobody else has it.
+/// Acquires a resource as soon as it is free.
 ///
 /// # Errors
-/// What `take` said: at once if that is not `taken`, else when the time is over.
+/// The error from `take`: at once if it is not `taken`, otherwise after the timeout.
 pub(crate) async fn retry_while_busy<T, E>(
     taken: impl Fn(&E) -> bool,
     mut take: impl FnMut() -> Result<T, E>,

@@ -1,4 +1,4 @@
-//! What shells and `man` know of the command line, made from its definition.
+//! Shell completions and manual pages, generated from the command-line definition.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::Command;
 use clap_complete::Shell;
 
-/// Prints what a shell is to read.
+/// Prints the completion script for a shell.
 pub(crate) fn complete(shell: Shell, mut command: Command) -> io::Result<()> {
     let mut text = Vec::new();
     clap_complete::generate(shell, &mut command, "weft", &mut text);

@@ -1,7 +1,7 @@
-//! What the router was told, as meant: the arguments of `launch` parsed into meaning, once.
+//! The router's configuration: the arguments of `launch`, parsed and validated once.
 //!
-//! Whatever can be found wrong with the arguments alone is found here, before anything on the host
-//! is touched. Nothing behind this file sees an argument.
+//! Every error that can be found from the arguments alone is found here, before the host is touched. No later code sees
+//! raw arguments.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroUsize;
@@ -42,43 +42,43 @@ pub(crate) struct Config {
     pub(crate) ipam: IpamConfig,
     pub(crate) dns: Option<DnsConfig>,
     pub(crate) host: HostConfig,
-    /// The Kubernetes cluster that this host is in, if it is to follow that.
+    /// The Kubernetes cluster to follow, if any.
     pub(crate) kubernetes: Option<KubernetesConfig>,
     /// Which node of which cluster this is, once that is known.
     pub(crate) node: Option<String>,
-    /// All of it as it was given.
+    /// All settings as they were given.
     pub(crate) settings: Vec<Setting>,
 }
 
-/// How we connect.
+/// Connection settings.
 #[derive(Debug, Clone)]
 pub(crate) struct MeshConfig {
     pub(crate) cluster: String,
     pub(crate) password: bool,
     pub(crate) host: Option<IpAddr>,
     pub(crate) port: u16,
-    /// Where others reach us, as far as the operator says.
+    /// The addresses at which others reach us, as configured by the operator.
     pub(crate) advertised: Vec<SocketAddr>,
     pub(crate) discovery: bool,
     pub(crate) conn_limit: usize,
     pub(crate) trusted: Vec<ApiCidr>,
     /// The same, as connections are compared with them.
     pub(crate) trusted_subnets: Vec<Cidr>,
-    /// The ciphers that an operator wants, the best first; none = those that are fast here.
+    /// The configured ciphers in order of preference; empty selects those that are fast on this host.
     pub(crate) ciphers: Vec<Suite>,
     /// The port of the fast datapath, unless it is switched off.
     pub(crate) fast_port: Option<u16>,
     pub(crate) mtu: u16,
-    /// Whether MACs are told to others, and what others tell is believed.
+    /// Whether MACs are published to other peers and accepted from them.
     pub(crate) mac_gossip: bool,
-    /// Whether we answer who has an address, in place of its owner.
+    /// Whether we answer address resolution requests on the owner's behalf.
     pub(crate) arp_answers: bool,
     pub(crate) targets: Vec<Target>,
     /// Whether the peers of the last run are connected to, too.
     pub(crate) resume: bool,
 }
 
-/// Which addresses we give out.
+/// Address allocation settings.
 #[derive(Debug, Clone)]
 pub(crate) struct IpamConfig {
     /// None if allocation is switched off. Those of IPv4 first; the first of each family is the default one.
@@ -90,7 +90,7 @@ pub(crate) struct IpamConfig {
     pub(crate) shared: bool,
 }
 
-/// How we answer questions about names.
+/// DNS settings.
 #[derive(Debug, Clone)]
 pub(crate) struct DnsConfig {
     pub(crate) domain: Domain,
@@ -107,7 +107,7 @@ pub(crate) struct DnsConfig {
     pub(crate) fallback_timeout: Duration,
 }
 
-/// What we are called on this host.
+/// Settings local to this host.
 #[derive(Debug, Clone)]
 pub(crate) struct HostConfig {
     pub(crate) bridge: String,
@@ -119,7 +119,7 @@ pub(crate) struct HostConfig {
     pub(crate) status_addr: Option<SocketAddr>,
 }
 
-/// Arguments that do not fit each other, or are not what they should be.
+/// Invalid or conflicting arguments.
 #[derive(Debug, Error)]
 pub(crate) enum ConfigError {
     #[error(transparent)]
@@ -165,7 +165,7 @@ pub(crate) enum ConfigError {
     NodeName(String),
 }
 
-/// What is known of this run before the arguments are looked at.
+/// Facts about this run that do not depend on the arguments.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Run {
     /// The name that goes with our key.
@@ -177,7 +177,7 @@ pub(crate) struct Run {
 }
 
 impl Config {
-    /// What this host says of itself to all others.
+    /// The information that this host publishes about itself.
     pub(crate) fn peer_info(&self) -> PeerInfo {
         let ranges = Cidr::first_of_each_family(&self.ipam.pools).into_iter();
         let ranges = ranges.map(|pool| DefaultRange {
@@ -228,19 +228,19 @@ impl Config {
         })
     }
 
-    /// The address pools we were told of, the default one first, as the API has them.
+    /// The configured address pools in API form, the default one first.
     pub(crate) fn ranges(&self) -> Vec<ApiCidr> {
         self.ipam.pools.iter().map(convert::api_cidr).collect()
     }
 
-    /// The address no ARP packet may speak of across hosts, because every bridge has it.
+    /// The resolver's address. ARP packets about it must not cross hosts, because every bridge has it.
     pub(crate) fn dns_address(&self) -> Ipv4Addr {
         self.dns
             .as_ref()
             .map_or(Ipv4Addr::UNSPECIFIED, |dns| dns.address)
     }
 
-    /// The fast datapath's part.
+    /// The configuration for the fast datapath.
     pub(crate) fn fast_datapath(&self) -> FastDatapathConfig {
         let off = match self.mesh.fast_port {
             None => Some("switched off (--no-fastdp)"),
@@ -256,7 +256,7 @@ impl Config {
         }
     }
 
-    /// The router machine's part.
+    /// The configuration for the router state machine.
     pub(crate) fn router(&self, identity: Identity, psks: Vec<Psk>) -> weft_router::Config {
         let ciphers = match self.mesh.ciphers.is_empty() {
             true => by_speed(aes_in_hardware(), Instant::now),
@@ -297,7 +297,7 @@ pub(crate) fn mesh(args: &LaunchArgs, password: bool) -> Result<MeshConfig, Conf
         .map(|cidr| Cidr::around(cidr.addr(), cidr.prefix()).ok_or(ConfigError::Trusted(*cidr)));
     let trusted_subnets = parsed.collect::<Result<_, _>>()?;
     let fast_port = match args_mesh.fastdp_port {
-        // Who moves the port of sealed frames there need not know of the other one. It is the port after that, as usual.
+        // A user who moves the main port here may not know about the fastdp port. Use the next port, as usual.
         FASTDP_PORT if args_mesh.port == FASTDP_PORT => args_mesh.port + 1,
         port if port == args_mesh.port => return Err(ConfigError::SamePort(port)),
         port => port,
@@ -350,7 +350,7 @@ fn ipam(args: &LaunchArgs) -> Result<IpamConfig, ConfigError> {
     })
 }
 
-/// One more pool beside those there are.
+/// Validates an additional pool against the existing ones.
 fn pool(range: ApiCidr, pools: &[Cidr]) -> Result<Cidr, ConfigError> {
     let wrong = |reason| ConfigError::Range { range, reason };
     let pool = convert::subnet(range.subnet()).map_err(|failure| wrong(failure.error))?;
@@ -430,7 +430,7 @@ fn kubernetes(args: &LaunchArgs) -> Result<Option<KubernetesConfig>, ConfigError
     }))
 }
 
-/// What the host calls itself; nothing if that cannot be read.
+/// The host name; empty if it cannot be read.
 pub(crate) fn host_name() -> String {
     let text = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     text.trim().to_owned()

@@ -1,7 +1,7 @@
-//! Between the machines' own types and those of the API and the state file.
+//! Conversions between the state machines' types and those of the API and the state file.
 //!
-//! The machines' types are not serialized: what people and files see is changed on purpose, here,
-//! and not by accident with some field.
+//! The internal types are not serialized, so that external formats change only deliberately, here, and never as a side
+//! effect of changing a field.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -21,32 +21,32 @@ use weft_wire::control::Suite;
 
 use crate::event::Failure;
 
-/// A container's id as the allocator has it; both forms have the same bounds.
+/// Converts a container id for the allocator; both forms have the same limits.
 pub(crate) fn container(id: &ApiContainer) -> ContainerId {
     ContainerId::new(id.as_str())
 }
 
-/// A subnet as the allocator has it.
+/// Converts a subnet for the allocator.
 pub(crate) fn subnet(cidr: ApiCidr) -> Result<Cidr, Failure> {
     Cidr::new(cidr.addr().into(), cidr.prefix()).map_err(Failure::bad)
 }
 
-/// A subnet as the API has it.
+/// Converts a subnet for the API.
 pub(crate) fn api_cidr(subnet: &Cidr) -> ApiCidr {
     cidr(subnet.first(), subnet.prefix())
 }
 
-/// An address with its prefix length as the API has it.
+/// Converts an address and prefix length for the API.
 pub(crate) fn cidr(addr: Addr, prefix: u8) -> ApiCidr {
     ApiCidr::of(addr.into(), prefix)
 }
 
-/// A number of addresses as the API has it, which stops counting at 64 bits.
+/// Converts an address count for the API, saturating at 64 bits.
 pub(crate) fn countable(addresses: u128) -> u64 {
     u64::try_from(addresses).unwrap_or(u64::MAX)
 }
 
-/// What a reason of the machines means to the person who reads it, and what to look at.
+/// Turns the state machines' failure reasons into explanations and advice for the user.
 pub(crate) struct Reasons {
     /// The port we listen on, and dial where no other is named.
     pub(crate) port: u16,
@@ -80,10 +80,10 @@ impl Reasons {
     }
 }
 
-/// How the reason begins that one of two peers was given a password.
+/// The prefix of the reason given when only one of two peers has a password.
 const ONE_SIDE: &str = "password on one side only";
 
-/// How connecting to a target goes, as far as its dials and the connections there are tell.
+/// The status of a target, derived from its dials and the current connections.
 pub(crate) fn target(
     status: TargetStatus,
     reasons: &Reasons,
@@ -227,7 +227,7 @@ pub(crate) fn ipam(ipam: &Allocator, nicknames: &BTreeMap<PeerName, String>) -> 
     }
 }
 
-/// A request that waits; `prime` is nobody's and is not listed.
+/// A pending request; `prime` has no owner and is not listed.
 fn pending(request: &PendingRequest) -> Option<out::Pending> {
     let (container, wants) = match &request.request {
         AddressRequest::Allocate { container, subnet } => {
@@ -247,7 +247,7 @@ fn pending(request: &PendingRequest) -> Option<out::Pending> {
     })
 }
 
-/// Why there can be no such pool, as the API says it.
+/// Converts a pool error for the API.
 pub(crate) fn pool_error(error: AddPoolError) -> Failure {
     match error {
         AddPoolError::Unfit { .. } => Failure::bad(error),
@@ -275,7 +275,7 @@ fn out_of_pool(subnet: Cidr, pool: Cidr) -> Failure {
     ))
 }
 
-/// Why there is no address, as the API says it.
+/// Converts an allocation error for the API.
 pub(crate) fn request_error(error: RequestError) -> Failure {
     match &error {
         RequestError::NoPool => no_ipam(),

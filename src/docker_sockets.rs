@@ -18,17 +18,17 @@ use weft_plugin::proxy::place;
 
 use crate::{plugin, proxy};
 
-/// The sockets that a router's processes open on this host.
+/// The sockets that a router's child processes open on this host.
 #[derive(Debug)]
 pub(crate) struct DockerSockets {
     plugin: Option<PathBuf>,
     proxy: Option<PathBuf>,
-    /// What the proxy is started with.
+    /// The proxy's arguments.
     flags: Vec<OsString>,
 }
 
 impl DockerSockets {
-    /// Those to be expected with these arguments, of the router with this control socket.
+    /// The sockets expected for these arguments and the router with this control socket.
     pub(crate) fn expected(args: &LaunchArgs, router: &Path) -> Self {
         let flags = args.weave.proxy_flags.words();
         let args = &args.host;
@@ -40,8 +40,8 @@ impl DockerSockets {
         }
     }
 
-    /// Waits until all of them are open. A process that cannot open its socket says why in the log; it is waited for
-    /// in vain for half a minute.
+    /// Waits until all sockets are open, for up to half a minute. A process that cannot open its socket logs the
+    /// reason.
     pub(crate) async fn open(&self) {
         let all = async {
             for socket in [&self.plugin, &self.proxy].into_iter().flatten() {
@@ -56,7 +56,7 @@ impl DockerSockets {
         let _ = timeout(OPEN_TIMEOUT, all).await;
     }
 
-    /// Waits until Docker has its network `weft`, too, or it is known why not. Not for long, as dockerd may be stuck.
+    /// Also waits until Docker has the network `weft` or the failure is known. Times out soon: dockerd may hang.
     pub(crate) async fn network(&self) {
         self.open().await;
         if let Some(plugin) = &self.plugin {

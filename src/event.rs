@@ -1,4 +1,4 @@
-//! The closed set of things that wake the node from outside, and what may be asked of it.
+//! The closed set of external events that wake the node, and the requests it accepts.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use weft_wire::NetworkKey;
 use crate::service_backends::Candidates;
 use crate::survey::Asked;
 
-/// Something from outside for the node's mailbox.
+/// An external event for the node's mailbox.
 #[derive(Debug)]
 pub(crate) enum Input {
     /// Somebody connected to the control port.
@@ -38,7 +38,7 @@ pub(crate) enum Input {
     Bytes { conn: ConnId, bytes: Vec<u8> },
     /// A control connection ended.
     Closed { conn: ConnId, why: String },
-    /// A frame of the ethertype of probes came to the bridge.
+    /// A frame with the probe ethertype arrived at the bridge.
     VxlanProbe(Vec<u8>),
     /// The API asks for something.
     Request(Request),
@@ -48,15 +48,15 @@ pub(crate) enum Input {
     Stop,
 }
 
-/// An answer to be sent when it is there.
+/// The channel for a request's reply.
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, Failure>>;
 
-/// One question of the API with the way back.
+/// An API request with its reply channel.
 #[derive(Debug)]
 pub(crate) enum Request {
     Report(Reply<Report>),
     Metrics(Reply<String>),
-    /// Whether the router does all it is there for; else why not.
+    /// Whether the router is fully working, or else why not.
     Ready(Reply<()>),
     Survey(Reply<Asked>),
     Locate(IpAddr, Reply<Located>),
@@ -78,13 +78,13 @@ pub(crate) enum Request {
     Passwords(Reply<api::Passwords>),
     AddPassword(Psk, Reply<api::AddedPassword>),
     RemovePassword(String, api::RemovePassword, Reply<()>),
-    /// Hosts to shut out, the new password, and whether those that cannot be told of it are left out.
+    /// Hosts to revoke, the new password, and whether to exclude hosts that cannot be sent it.
     Revoke(Vec<String>, Psk, bool, Reply<api::Revoked>),
     Policies(Reply<PolicyView>),
     ApplyPolicies(Vec<Policy>, Reply<()>),
     RemovePolicy(String, Reply<()>),
     SetLabels(ContainerId, policy::SetLabels, Reply<policy::FormerLabels>),
-    /// The same for a pod, when it is known what the API server says of it.
+    /// The same for a pod, once the API server's data about it is known.
     SetPodLabels(ContainerId, policy::SetLabels, Reply<policy::FormerLabels>),
     Gateways(Reply<GatewayView>),
     ApplyGateway(Gateway, Reply<()>),
@@ -123,7 +123,7 @@ pub(crate) enum Request {
     Hide(Cidr, Reply<()>),
 }
 
-/// The policies that hold, and the containers that they may be about.
+/// The policies in force, and the containers that they may select.
 #[derive(Debug)]
 pub(crate) struct PolicyView {
     /// In the order of their names.
@@ -134,7 +134,7 @@ pub(crate) struct PolicyView {
     pub(crate) trouble: Option<String>,
 }
 
-/// A policy that holds.
+/// A policy in force.
 #[derive(Debug)]
 pub(crate) struct Holding {
     pub(crate) policy: Arc<Policy>,
@@ -150,7 +150,7 @@ pub(crate) struct GatewayView {
     pub(crate) containers: Vec<Container>,
 }
 
-/// The services, and the containers that may serve.
+/// The services and their candidate backends.
 #[derive(Debug)]
 pub(crate) struct ServiceView {
     /// Each with the time when it was applied, Unix seconds.
@@ -160,7 +160,7 @@ pub(crate) struct ServiceView {
     pub(crate) trouble: Vec<String>,
 }
 
-/// A gateway and how it does.
+/// A gateway and its status.
 #[derive(Debug)]
 pub(crate) struct GatewayState {
     pub(crate) gateway: Arc<Gateway>,
@@ -170,7 +170,7 @@ pub(crate) struct GatewayState {
     pub(crate) trouble: Vec<String>,
 }
 
-/// Why a request was not granted, in words, with what to do about it.
+/// Why a request failed, with advice on what to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) status: StatusCode,
@@ -192,17 +192,17 @@ impl Failure {
         Self::new(StatusCode::BAD_REQUEST, error)
     }
 
-    /// What it names is not there, or that part is switched off.
+    /// The named object does not exist, or the feature is switched off.
     pub(crate) fn missing(error: impl ToString) -> Self {
         Self::new(StatusCode::NOT_FOUND, error)
     }
 
-    /// Somebody else has what it asks for.
+    /// The requested resource is already taken.
     pub(crate) fn taken(error: impl ToString) -> Self {
         Self::new(StatusCode::CONFLICT, error)
     }
 
-    /// It is right, but cannot be done at present.
+    /// The request is valid but cannot be served now.
     pub(crate) fn unavailable(error: impl ToString) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
     }

@@ -36,7 +36,7 @@ mod overlap;
 mod resolver;
 mod subnets;
 
-/// What the node does to the host.
+/// The node's interface to the host.
 pub(crate) struct Host {
     netlink: Netlink,
     /// The default network's bridge.
@@ -51,11 +51,11 @@ pub(crate) struct Host {
     /// The TAPs of the networks beside the default one.
     taps: Arc<Taps>,
     warnings: Vec<String>,
-    /// Bridge entries of an earlier run that nobody has confirmed in this one, and since when there are any.
+    /// Bridge entries from an earlier run that this run has not confirmed, and since when.
     unconfirmed: (Instant, BTreeSet<(Network, MacAddr)>),
-    /// Has frames pass the host's packet filter.
+    /// Lets frames through the host's packet filter.
     filter: forward::Guard,
-    /// Puts links and addresses back that somebody took away or changed.
+    /// Restores links and addresses that were removed or changed.
     upkeep: Upkeep,
     overlaps: Overlaps,
     subnets: Subnets,
@@ -74,8 +74,8 @@ impl Host {
     /// Brings bridge, TAP and addresses into the state the configuration asks for.
     ///
     /// # Errors
-    /// What is needed for any frame to pass cannot be had: no TUN device, no rights, the TAP is in
-    /// use by another router.
+    /// Something essential to forwarding is unavailable: there is no TUN device, permission is denied, or another
+    /// router uses the TAP.
     pub(crate) async fn set_up(
         config: &Config,
         exposed: &[ExposedState],
@@ -130,8 +130,8 @@ impl Host {
         Ok((host, tap))
     }
 
-    /// Gives the host the addresses back that it was exposed with. One that it cannot have now is put right later,
-    /// like one that somebody took away.
+    /// Restores the host's exposed addresses. Any that cannot be assigned now are retried later, as if they had been
+    /// removed.
     async fn expose_again(&self, exposed: &[ExposedState]) {
         let mut desired = self.upkeep.desired().await;
         let Some(switch) = desired.switches.get_mut(&self.bridge) else {
@@ -143,7 +143,7 @@ impl Host {
             switch.addresses.insert(addr, prefix);
             let added = bridge::add_address(&self.netlink, &self.bridge, addr, prefix);
             if let Err(error) = added.await {
-                debug!(%cidr, %error, "the host is not exposed as it was yet");
+                debug!(%cidr, %error, "the host's exposed addresses are not restored yet");
             }
         }
         self.forward(exposed);
@@ -154,12 +154,12 @@ impl Host {
         self.subnets.now()
     }
 
-    /// The way to the kernel that belongs to this host.
+    /// This host's netlink handle.
     pub(crate) fn netlink(&self) -> Netlink {
         self.netlink.clone()
     }
 
-    /// What does not work, in words.
+    /// Messages about what does not work.
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
         let filter = self.filter.trouble().map(|trouble| trouble.to_string());
         let warnings = self.warnings.iter().cloned().chain(filter);
@@ -175,8 +175,7 @@ impl Host {
         }
     }
 
-    /// Makes a network's links, or brings those that are there into the state they should be in, and has them
-    /// looked after from then on.
+    /// Creates a network's links or reconciles existing ones, and maintains them from then on.
     async fn bring_up(
         &self,
         links: &Links,
@@ -207,12 +206,12 @@ impl Host {
         Ok(tap)
     }
 
-    /// The TAPs of the networks beside the default one; the same map as long as they are the same.
+    /// The TAPs of the non-default networks; the map is replaced only when they change.
     pub(crate) fn taps(&self) -> Arc<Taps> {
         self.taps.clone()
     }
 
-    /// Has the network's bridge send frames for this MAC to us alone, instead of to every container.
+    /// Adds a bridge entry that sends frames for this MAC only to us, instead of flooding them to every container.
     pub(crate) async fn add_remote_mac(&mut self, network: Network, mac: MacAddr) {
         self.unconfirmed.1.remove(&(network, mac));
         let Some(links) = self.links(network) else {
@@ -226,7 +225,7 @@ impl Host {
         }
     }
 
-    /// Takes such an entry back.
+    /// Removes such an entry.
     pub(crate) async fn forget_remote_mac(&mut self, network: Network, mac: MacAddr) {
         self.unconfirmed.1.remove(&(network, mac));
         let Some(links) = self.links(network) else {
@@ -243,8 +242,8 @@ impl Host {
     /// Gives the host an address in the network. `all` is every exposed address, this one included.
     ///
     /// # Errors
-    /// The kernel refuses, or the host reaches others by a route of its own that have such an address: it would
-    /// not any more. What a route through a gateway has in common with weft's ranges was warned of.
+    /// The kernel refuses, or the address would shadow one of the host's own routes. Overlap between weft's ranges and
+    /// a route through a gateway has already caused a warning.
     pub(crate) async fn expose(
         &mut self,
         cidr: Cidr,
@@ -268,7 +267,7 @@ impl Host {
         Ok(self.forward(all))
     }
 
-    /// Takes an address of the host back. `all` is every address that stays.
+    /// Removes an exposed address. `all` is every remaining address.
     pub(crate) async fn hide(
         &mut self,
         cidr: Cidr,
@@ -288,7 +287,7 @@ impl Host {
         self.filter.is_exposing()
     }
 
-    /// Has what gateways forward pass, or no more; whether that is new. `all` is every exposed address.
+    /// Allows or stops gateway forwarding; returns whether that is a change. `all` is every exposed address.
     pub(crate) fn be_gateway(&mut self, is_gateway: bool, all: &[ExposedState]) -> bool {
         let is_new = std::mem::replace(&mut self.is_gateway, is_gateway) != is_gateway;
         if is_new {
@@ -297,7 +296,7 @@ impl Host {
         is_new
     }
 
-    /// What is exposed is forwarded and translated from here on.
+    /// Enables forwarding and NAT for the exposed addresses.
     fn forward(&self, all: &[ExposedState]) -> RuleChange {
         let masqueraded = all.iter().filter(|exposed| exposed.masquerade);
         let masqueraded = masqueraded.filter_map(|exposed| {
@@ -316,7 +315,7 @@ impl Host {
         self.filter.expose(exposed)
     }
 
-    /// Entries of an earlier run serve while the peers are found again; those that are not confirmed by then go.
+    /// Entries from an earlier run stay in use while peers reconnect; removes those not confirmed in time.
     pub(crate) async fn drop_unconfirmed(&mut self, now: Instant) {
         let (since, macs) = &mut self.unconfirmed;
         if now.saturating_duration_since(*since) < CONFIRMED_WITHIN {
@@ -327,19 +326,19 @@ impl Host {
         }
     }
 
-    /// All containers' ends by name, whether they are plugged in at the moment or not; none if that cannot be found out.
+    /// The names of all containers' host-side interfaces, attached to a bridge or not; `None` if they cannot be listed.
     pub(crate) async fn ports(&self) -> Option<BTreeSet<String>> {
         let ends = self.netlink.list_links(HOST_PREFIX).await;
-        let unknown = |error: &_| debug!(%error, "the containers' ends are not known");
+        let unknown = |error: &_| debug!(%error, "cannot list the containers' veth interfaces");
         Some(ends.inspect_err(unknown).ok()?.into_iter().collect())
     }
 
-    /// The ends of containers that are there still, whose links are put back if somebody deletes them.
+    /// The host-side interfaces of live containers, which are recreated if deleted.
     pub(crate) fn kept_ports(&self) -> watch::Receiver<BTreeSet<String>> {
         self.upkeep.kept()
     }
 
-    /// Has containers keep their interfaces that are bound to these ports.
+    /// Preserves the container interfaces that are bound to these ports.
     pub(crate) fn count_on<'a>(&self, bindings: impl Iterator<Item = &'a BindingState>) {
         let ports = bindings.map(|binding| binding.port.clone());
         self.upkeep.count_on(ports.collect());
@@ -350,7 +349,7 @@ impl Host {
         let mut all = BTreeMap::new();
         for (network, Place { links, .. }) in &self.networks {
             let learned = fdb::fdb_dump_learned(&self.netlink, &links.bridge).await;
-            let unknown = |error: &_| debug!(%error, "what a bridge has learned is not known");
+            let unknown = |error: &_| debug!(%error, "cannot read a bridge's learned MACs");
             let learned = learned.inspect_err(unknown).unwrap_or_default();
             for (mac, port) in learned {
                 all.insert((*network, mac), port);
@@ -359,18 +358,18 @@ impl Host {
         all
     }
 
-    /// What we, or a router before us, had a network's bridge know.
+    /// The entries that this or an earlier router added to a network's bridge.
     async fn entries(&self, network: Network) -> BTreeSet<(Network, MacAddr)> {
         let Some(links) = self.links(network) else {
             return BTreeSet::new();
         };
         let entries = fdb::fdb_dump_extern(&self.netlink, &links.tap).await;
-        let unknown = |error: &_| debug!(%error, "a bridge's entries are not known");
+        let unknown = |error: &_| debug!(%error, "cannot read a bridge's entries");
         let entries = entries.inspect_err(unknown).unwrap_or_default();
         entries.into_iter().map(|mac| (network, mac)).collect()
     }
 
-    /// Warns of routes of the host that a pool is in the way of, from now on, and of what drops its packets.
+    /// Starts warning about host routes that overlap a pool, and about anything that drops its packets.
     pub(crate) fn check_overlap(&mut self, pool: Cidr) {
         self.overlaps.add(pool);
         if pool.addr().is_ipv6() {
@@ -378,7 +377,7 @@ impl Host {
         }
     }
 
-    /// A pool that is gone is in nobody's way.
+    /// Stops checking a removed pool for overlaps.
     pub(crate) fn forget_overlap(&self, pool: Cidr) {
         self.overlaps.remove(pool);
     }

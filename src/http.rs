@@ -1,8 +1,7 @@
-//! The API's server side: paths to requests, answers to JSON. No logic.
+//! The API server: maps paths to requests and replies to JSON. No logic.
 //!
-//! All of it on the control socket, which only root may open; the report and the metrics, which change
-//! nothing, also on the status address. A request that waits (for an address, for the ring) is
-//! withdrawn when its caller goes away.
+//! The whole API is on the control socket, which only root may open. The read-only report and metrics are also on the
+//! status address. A waiting request (for an address or the ring) is cancelled when its caller disconnects.
 
 mod gateways;
 mod inner_addresses;
@@ -40,7 +39,7 @@ use crate::{log, status_page};
 /// After this long without an answer the router counts as stuck.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The way from a handler to the node.
+/// A handler's channel to the node.
 #[derive(Clone)]
 struct Node {
     inputs: mpsc::Sender<Input>,
@@ -76,7 +75,7 @@ impl Node {
         found.map_err(Failure::unavailable)
     }
 
-    /// Asks what may take its time; the question is withdrawn if this future is dropped before.
+    /// Sends a request that may take long; it is cancelled if this future is dropped first.
     async fn ask_patiently<T>(
         &self,
         request: impl FnOnce(RequestId, Reply<T>) -> Request,
@@ -90,7 +89,7 @@ impl Node {
     }
 }
 
-/// Cancels a request when dropped; for one that was answered that means nothing.
+/// Cancels a request when dropped; has no effect if it was answered.
 struct Withdraw {
     id: RequestId,
     inputs: mpsc::Sender<Input>,
@@ -111,7 +110,7 @@ pub(crate) async fn serve(listener: UnixListener, inputs: mpsc::Sender<Input>) {
     let _ = axum::serve(listener, control(Node::new(inputs))).await;
 }
 
-/// What the status address has: nothing of it changes anything.
+/// The read-only routes of the status address.
 pub(crate) fn pages(inputs: mpsc::Sender<Input>, flows: RecentFlows) -> Router {
     let flows = move || std::future::ready(flows.get().map(Json).map_err(Failure::unavailable));
     readable()
@@ -232,7 +231,7 @@ fn ask<C: Send + 'static, T: Serialize + Send + 'static>(
     }
 }
 
-/// The same for what may take its time.
+/// The same for requests that may take long.
 fn ask_patiently<C: Send + 'static, T: Serialize + Send + 'static>(
     request: fn(RequestId, C, Reply<T>) -> Request,
 ) -> impl Fn(State<Node>, C) -> Answering + Clone {
@@ -268,7 +267,7 @@ async fn metrics(State(node): State<Node>) -> Answer<Response> {
     Ok(([(header::CONTENT_TYPE, kind)], text).into_response())
 }
 
-/// That the loop answers is all there is to say.
+/// Healthy means only that the event loop responds.
 async fn health(State(node): State<Node>) -> Answer<&'static str> {
     let alive = timeout(HEALTH_TIMEOUT, node.ask(Request::Network)).await;
     let stuck = |_| Failure::unavailable("the router's loop does not turn");
@@ -303,7 +302,7 @@ async fn add_password(
 /// The key that is made from a password in this cluster.
 async fn key_of(node: &Node, password: String) -> Answer<Psk> {
     let cluster = node.ask(Request::Cluster).await?;
-    // Making it takes a while on purpose.
+    // Key derivation is deliberately slow.
     let derive = move || Psk::derive(&password, &cluster);
     let psk = spawn_blocking(derive).await;
     psk.map_err(Failure::unavailable)?.map_err(Failure::bad)
@@ -324,7 +323,7 @@ async fn stop(State(node): State<Node>) -> StatusCode {
     StatusCode::NO_CONTENT
 }
 
-/// What `{…}` stands for in a path, one or several; what is wrong with it is said in JSON too.
+/// One or more `{…}` path parameters; errors are returned as JSON too.
 struct Segment<T>(T);
 
 impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Segment<T> {
@@ -336,7 +335,7 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Segment
     }
 }
 
-/// A JSON body; what is wrong with it is said in JSON too. No body counts as `{}`.
+/// A JSON body; errors are returned as JSON too. A missing body counts as `{}`.
 struct Body<T>(T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {

@@ -1,12 +1,12 @@
-//! The Kubernetes cluster that this host is a node of, as its API server tells it.
+//! Mirrors the state of this node's Kubernetes cluster from the API server.
 //!
 //! ```text
 //!   API server ──▶ reflectors ──▶ View ──▶ node: peers to connect to, policies, labels of pods
 //!                                  └──▶ kubernetes.json, from which the next run begins
 //! ```
 //!
-//! All of this runs in a thread of its own: an answer may be long, and the node's loop waits for none. Each node follows its
-//! own pods alone, and tells others by gossip what policies ask of them, as with all containers. So what a pod that starts costs
+//! This runs on its own thread, since responses may be large and the node's loop must not wait. Each node watches only
+//! its own pods and gossips what policies need of them, as for all containers. So the load that a starting pod puts on
 //! the API server does not grow with the number of nodes.
 
 mod cache;
@@ -37,7 +37,7 @@ pub(crate) use pod::PodRef;
 use view::Mirrored;
 pub(crate) use view::{Kind, View};
 
-/// How long a pod that is being made waits for what the API server says of it; its caller waits a little longer.
+/// How long a new pod waits for its data from the API server; the caller waits a little longer.
 const POD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Changes within this time are written to the disk together.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
@@ -50,11 +50,11 @@ pub(crate) struct KubernetesConfig {
     pub(crate) account: Account,
     /// What the cluster calls this node.
     pub(crate) node: String,
-    /// Where it is kept what the server told.
+    /// Where the server's data is cached.
     pub(crate) state_dir: PathBuf,
 }
 
-/// The way to the API server.
+/// A handle to the API server and the mirrored state.
 #[derive(Debug)]
 pub(crate) struct Kubernetes {
     client: Client,
@@ -65,7 +65,7 @@ pub(crate) struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// Begins to follow what the API server tells, with what it told the last run.
+    /// Starts watching the API server, beginning with the data cached by the last run.
     pub(crate) fn start(config: KubernetesConfig, inputs: mpsc::Sender<Input>) -> io::Result<Self> {
         let (node, state_dir) = (config.node, config.state_dir);
         let client = Client::new(config.account);
@@ -102,7 +102,7 @@ impl Kubernetes {
         self.client.server()
     }
 
-    /// Waits for news; for ever outside of a cluster.
+    /// Waits for a change; never returns outside a cluster.
     pub(crate) async fn changed(this: &mut Option<Self>) {
         let changed = match this {
             Some(kubernetes) => kubernetes.view.changed().await.is_ok(),
@@ -113,12 +113,12 @@ impl Kubernetes {
         }
     }
 
-    /// All that is known.
+    /// The current view.
     pub(crate) fn view(&mut self) -> View {
         self.view.borrow_and_update().clone()
     }
 
-    /// Has the node take the labels of a container when it is known what the API server says of its pod.
+    /// Passes a container's labels to the node once the API server's data about its pod is known.
     pub(crate) fn complete(
         &self,
         pod: PodRef,
@@ -178,7 +178,7 @@ async fn labels(
     }
 }
 
-/// Keeps one kind of objects up to date, and says so when that ends.
+/// Keeps one kind of object up to date, and logs when updates stop.
 async fn follow<T: Mirrored>(client: Client, filter: String, view: Arc<watch::Sender<View>>) {
     let (sender, mut updates) = mpsc::channel(MAX_UPDATES);
     let server = client.server();
@@ -200,7 +200,7 @@ async fn follow<T: Mirrored>(client: Client, filter: String, view: Arc<watch::Se
     }
 }
 
-/// Writes down what the next run begins with.
+/// Saves the view for the next run.
 async fn keep(mut view: watch::Receiver<View>, dir: PathBuf) {
     let mut kept = view.borrow().clone();
     while view.changed().await.is_ok() {

@@ -1,9 +1,8 @@
 //! `weft launch`: the router as a background process, or in this one.
 //!
-//! In the background, the parent starts the same program again with `--foreground`, its output in a
-//! log file, and waits until the control socket answers or the child is gone; what the child said
-//! last is what the caller sees then. A password given as an argument is moved to the environment by
-//! starting over, before anything else, so that it is not in the process list.
+//! In the background, the parent re-runs this program with `--foreground` and its output in a log file, and waits until
+//! the control socket answers or the child exits; in that case the caller sees the child's last message. A password
+//! given as an argument is first moved to the environment by re-executing, to keep it out of the process list.
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -35,7 +34,7 @@ const LOG: &str = "weft.log";
 /// How long the router may take to answer after it was started.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
-/// How the line with the reason of the end begins in the log.
+/// The prefix of the log line that gives the reason for exiting.
 const LAST_WORDS: &str = "weft: error: ";
 
 /// Runs `weft launch`. The running router reads the arguments again when it is told to.
@@ -95,7 +94,7 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
     Ok(())
 }
 
-/// Finds what is wrong with the arguments now, where the caller sees it.
+/// Validates the arguments now, while the caller can see the error.
 fn check(global: &GlobalArgs, args: &LaunchArgs, password: bool) -> anyhow::Result<()> {
     let run = Run {
         own: PeerName::from_bytes([0; 6]),
@@ -118,7 +117,7 @@ fn in_background(
 ) -> anyhow::Result<Report> {
     let [usual, elsewhere] = log_places(global, args);
     let (path, mut log) = open_log(usual).or_else(|error| {
-        // A disk that takes no log is no reason to keep containers off the network.
+        // An unwritable log is no reason to keep containers off the network.
         let made = fs::create_dir_all(elsewhere).map_err(anyhow::Error::from);
         made.and_then(|()| open_log(elsewhere)).map_err(|_| error)
     })?;
@@ -143,7 +142,7 @@ fn in_background(
         }
         thread::sleep(POLL);
     }
-    // Routers with sockets in one directory have one file for their numbers.
+    // Routers with sockets in the same directory share a PID file.
     running(global).map_or_else(|| give_up(&mut child, &path), Ok)
 }
 
@@ -153,7 +152,7 @@ fn is_router(process: u32, socket: &Path) -> bool {
     noted.is_ok_and(|noted| noted.trim() == process.to_string())
 }
 
-/// The directories a log may be in: the usual one, and the one for when that takes none.
+/// The log directories: the usual one, and a fallback for when that is not writable.
 fn log_places<'a>(global: &'a GlobalArgs, args: &'a LaunchArgs) -> [&'a Path; 2] {
     let elsewhere = global.socket.parent().unwrap_or(Path::new("/run"));
     [&args.host.state_dir, elsewhere]
@@ -176,7 +175,7 @@ fn give_up(child: &mut Child, log: &Path) -> anyhow::Result<Report> {
     )
 }
 
-/// What the child said before it ended.
+/// The error that the child logged before exiting.
 fn not_up(code: Option<i32>, log: &Path, from: u64) -> anyhow::Error {
     let said = last_error(log, from).unwrap_or_else(|| {
         format!(
@@ -248,7 +247,7 @@ fn quoted(password: &Password) -> Option<&'static str> {
     )
 }
 
-/// What to say of settings of the last run that were not given this time.
+/// A warning about settings of the last run that were not given this time.
 fn forgotten(flags: &[String]) -> Option<String> {
     (!flags.is_empty()).then(|| {
         format!(
@@ -258,7 +257,7 @@ fn forgotten(flags: &[String]) -> Option<String> {
     })
 }
 
-/// Who else may read the password where it was read, if anybody may.
+/// A warning if other users can read the password's source.
 fn exposure(args: &LaunchArgs) -> Option<String> {
     let in_config = args
         .settings
@@ -267,7 +266,7 @@ fn exposure(args: &LaunchArgs) -> Option<String> {
     let in_config = in_config.and_then(|setting| setting.from.strip_prefix("password in "));
     let file = args.identity.password_file.as_deref();
     let file = file.or(in_config.map(Path::new))?;
-    // What a container engine puts there only the container has.
+    // Secrets mounted by a container engine are private to the container.
     let is_mounted = file.starts_with("/run/secrets");
     let mode = fs::metadata(file).ok()?.permissions().mode();
     (mode & 0o004 != 0 && !is_mounted).then(|| {

@@ -3,7 +3,7 @@
 //! Lines are queued, and a thread writes them. If the queue is full, lines are dropped and counted, so a disk that
 //! hangs neither blocks a caller nor fills the memory.
 //!
-//! Strangers can cause lines. So each line of the source logs a few times a minute, and a line has an end.
+//! Untrusted senders can trigger log lines, so each call site is rate-limited per minute and long lines are truncated.
 
 pub(crate) mod file;
 mod format;
@@ -28,7 +28,7 @@ pub(crate) use self::setup::{begin, begin_on_stderr, pass_format_on, set as set_
 
 /// Lines that may wait.
 const MAX_LINES: usize = 4096;
-/// How often each line of the source may log in [`MINUTE`], but for debugging.
+/// How often each call site may log per [`MINUTE`], except for debugging.
 const MAX_ALIKE: u32 = 30;
 const MINUTE: Duration = Duration::from_secs(60);
 /// How long the process may wait for its last lines before it exits.
@@ -36,7 +36,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum Entry {
     Line(Vec<u8>),
-    /// All before this is written when it is dropped.
+    /// Dropped once all earlier lines are written.
     Flush {
         _done: SyncSender<()>,
     },
@@ -48,7 +48,7 @@ pub(crate) struct Log {
     form: Format,
     entries: SyncSender<Entry>,
     left_out: Arc<AtomicU64>,
-    /// How often each line of the source has logged since when.
+    /// How often each call site has logged, and since when.
     alike: Arc<Mutex<HashMap<Identifier, (Instant, u32)>>>,
 }
 
@@ -70,8 +70,8 @@ enum May {
 static LOG: OnceLock<Log> = OnceLock::new();
 
 impl Log {
-    /// The log of this process, whose thread writes to standard error, and keeps that short if it is one of the files `own`.
-    /// The lines are JSON or text.
+    /// Starts this process's log. Its thread writes JSON or text lines to standard error, and rotates that if it is one
+    /// of the files in `own`.
     pub(crate) fn start(own: &[PathBuf], json: bool) -> io::Result<Self> {
         let log = Self::to(file::Output::new(own), Format::of_stderr(json))?;
         Ok(LOG.get_or_init(|| log).clone())
@@ -91,7 +91,7 @@ impl Log {
         })
     }
 
-    /// Whether one more line of this kind is worth its room.
+    /// Whether the rate limit allows another line from this call site.
     fn count(&self, kind: Identifier, now: Instant) -> May {
         let mut alike = self.alike.lock().unwrap_or_else(PoisonError::into_inner);
         let (since, count) = alike.entry(kind).or_insert((now, 0));
@@ -127,7 +127,7 @@ impl Log {
     }
 }
 
-/// Waits until all that was logged is written, if the disk takes it soon; for the end of the process.
+/// Waits briefly until all logged lines are written; call before the process exits.
 pub(crate) fn flush() {
     if let Some(log) = LOG.get() {
         log.drain();
@@ -180,7 +180,7 @@ impl Write for Line<'_> {
 
 fn write_all(mut out: impl Write, form: Format, entries: &Receiver<Entry>, left_out: &AtomicU64) {
     for entry in entries {
-        // Where a line cannot be written there is nobody to tell.
+        // A failure to write the log cannot be reported anywhere.
         if let Entry::Line(line) = entry {
             let _ = out.write_all(&line);
         }

@@ -1,15 +1,14 @@
-//! Which machine this is: what tells a host from one that was made from a copy of its disk.
+//! Machine identity: distinguishes a host from one cloned from its disk.
 //!
-//! Of three marks (the system's machine id, the hardware's UUID, the MACs of physical links) any one may
-//! change in a host's life: a network card is replaced, a machine id is made anew. If two of three are
-//! others than those the state was written on, the state was copied here, and using it would make two
-//! routers with one key and one set of addresses.
+//! Any one of three marks (the machine id, the hardware UUID, the MACs of physical links) may change in a host's life:
+//! a network card is replaced, or a machine id is regenerated. If two of the three differ from those in the state, the
+//! state was copied here, and using it would give two routers the same key and addresses.
 //!
-//! At boot a router may start before the drivers of the network cards, so marks that are missing are waited for
-//! where they would decide, and looked at again while the router runs.
+//! At boot a router may start before the network drivers, so it waits for missing marks that would be decisive, and
+//! checks them again while running.
 //!
-//! Invariants: a mark that cannot be read here, or could not be there, says nothing either way. What is kept is
-//! of one machine: while it is not clear which one this is, the marks found before stand.
+//! Invariants: a mark that is unreadable here, or was unreadable there, is no evidence either way. The stored marks
+//! belong to one machine: while it is unclear which one this is, the earlier marks are kept.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,21 +17,21 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The state is a copy of another machine's, which was found out late.
+/// The state turned out, after startup, to be a copy of another machine's.
 #[derive(Debug, thiserror::Error)]
 #[error("the state is a copy of another host's")]
 pub(crate) struct AnotherMachine;
 
-/// The marks of a machine, as far as they can be read. Kept in clear: only root reads the state, and
-/// whoever wonders what has changed can see it.
+/// The readable marks of a machine. Stored in clear: only root reads the state, and an operator can see what has
+/// changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Machine {
     /// `/etc/machine-id`.
     pub id: Option<String>,
-    /// The UUID the firmware tells, or the board's serial number where there is none.
+    /// The firmware's UUID, or else the board's serial number.
     pub hardware: Option<String>,
-    /// MACs that links with a device behind them were made with.
+    /// The factory MACs of physical links.
     pub macs: BTreeSet<String>,
 }
 
@@ -45,7 +44,7 @@ impl Machine {
     fn read_below(root: &Path) -> Self {
         let text = |path: &str| {
             let text = fs::read_to_string(root.join(path)).ok()?;
-            // What a device tree says ends with a zero.
+            // Device tree strings are NUL-terminated.
             let text = text.trim_end_matches('\0').trim();
             // systemd's word for a machine that has no id yet.
             (!text.is_empty() && text != "uninitialized").then(|| text.to_owned())
@@ -58,9 +57,8 @@ impl Machine {
         }
     }
 
-    /// The marks of this machine and whether state written on `before` is its own. What is not there yet is
-    /// waited for, and so is a second look where all says that it is not: of several cards, the one that was
-    /// there before may come last.
+    /// Returns this machine's marks and whether state written on `before` belongs to it. Waits for missing marks, and
+    /// rechecks a mismatch: of several cards, the previously known one may appear last.
     pub(crate) async fn settled(before: &Self) -> (Self, Verdict) {
         let mut same = 0;
         let (mut here, mut last) = (Self::read(), None);
@@ -84,7 +82,7 @@ impl Machine {
         (here, verdict)
     }
 
-    /// Whether state written on `self` is at home on `here`.
+    /// Whether state written on `self` belongs to `here`.
     pub(crate) fn compare(&self, here: &Self) -> Verdict {
         let mark = |was: &Option<String>, is: &Option<String>| match (was, is) {
             (Some(was), Some(is)) if was != is => Mark::Differs,
@@ -107,13 +105,13 @@ impl Machine {
         match (count(Mark::Differs), count(Mark::Missing)) {
             (2.., _) => Verdict::Another,
             (1, 1..) => Verdict::Open,
-            // What is missing would be one mark at the most that differs, or nothing can be read at all.
+            // At most one mark could differ, counting missing ones, or nothing can be read at all.
             (0 | 1, _) => Verdict::Same,
         }
     }
 
-    /// What is to be kept of the marks found here and those found before, on the same machine: the marks as they
-    /// are, and the last ones known of those that cannot be read.
+    /// Merges these marks with earlier ones of the same machine: current values, or the last known ones for marks that
+    /// cannot be read.
     pub(crate) fn or(self, before: Self) -> Self {
         let macs = match self.macs.is_empty() {
             true => before.macs,
@@ -127,7 +125,7 @@ impl Machine {
     }
 }
 
-/// Whether a state is at home where it was found.
+/// Whether a state belongs to the machine it was found on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// It is this machine's own.
@@ -145,10 +143,10 @@ enum Mark {
     Missing,
 }
 
-/// How often the marks are looked at before the start goes on, and how long after each other.
+/// How many times the marks are checked before startup continues, and at what interval.
 const MAX_LOOKS: u32 = 40;
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// So many looks in a row must say that a state is another machine's.
+/// This many consecutive checks must find that a state is another machine's.
 const SURE: u32 = 8;
 
 fn physical_macs(links: &Path) -> BTreeSet<String> {

@@ -1,5 +1,4 @@
-//! `weft`: one program, router, command line and OCI runtime. Parses, then runs the one or calls the
-//! other.
+//! `weft`: the router, command line and OCI runtime in one program. Parses the arguments and dispatches to one of them.
 
 #[cfg(test)]
 mod advice;
@@ -68,7 +67,7 @@ fn main() -> ExitCode {
         return code;
     }
     let asked = values::parse::<Weft>(&words).unwrap_or_else(|error| {
-        // Scripts for Weave Net know one code for whatever goes wrong.
+        // Weave Net scripts expect a single exit code for all errors.
         if weave_name::is_called() && error.use_stderr() {
             let _ = error.print();
             std::process::exit(exit::ERROR.into());
@@ -113,7 +112,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The arguments of `launch` once more: the configuration file may say something else by now.
+/// Parses the arguments of `launch` again, since the configuration file may have changed.
 fn read_again() -> Result<LaunchArgs, String> {
     let words: Vec<OsString> = std::env::args_os().collect();
     let asked = values::parse::<Weft>(&words).map_err(|error| error.to_string())?;
@@ -124,7 +123,7 @@ fn read_again() -> Result<LaunchArgs, String> {
     Ok(*args)
 }
 
-/// What was asked of `launch` and is not done, or was perhaps not meant.
+/// Notes about options of `launch` that are ignored or possibly unintended.
 fn unused(args: &LaunchArgs, variables: &variables::Variables) -> Vec<String> {
     let mut notes = args.weave.notes();
     let flag = "--ipalloc-range";
@@ -148,8 +147,8 @@ fn say(global: &GlobalArgs, notes: &[String]) {
     notes.iter().for_each(|note| output.note(note));
 }
 
-/// What container engines call for each container, which must cost next to nothing: they are known
-/// by their names alone.
+/// Handles the commands that container engines run for each container. They must be very cheap, so they are recognized
+/// by name alone.
 fn called_by_docker(words: &[OsString]) -> Option<ExitCode> {
     let (called, rest) = words.split_first()?;
     let called = Path::new(called).file_name().unwrap_or_default();
@@ -161,7 +160,7 @@ fn called_by_docker(words: &[OsString]) -> Option<ExitCode> {
         let program = std::env::current_exe().unwrap_or_else(|_| "weft".into());
         let mut command =
             weave_name::command(program.as_os_str(), rest, |name| std::env::var_os(name));
-        // It comes back only with an error.
+        // `exec` returns only on error.
         let error = anyhow::Error::from(command.exec());
         Output::new(false).error(&with_causes(&error), None);
         return Some(exit::ERROR.into());

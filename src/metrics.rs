@@ -1,7 +1,7 @@
-//! What Prometheus is told: every metric's name, help and labels in one table.
+//! Prometheus metrics: every metric's name, help and labels in one table.
 //!
-//! The numbers are read when somebody asks, from the same report that `weft status` shows and from
-//! the data plane's counters; nothing is counted twice, and the hot path knows nothing of this file.
+//! Values are read at scrape time, from the report that `weft status` shows and from the data plane's counters. Nothing
+//! is counted twice, and the hot path does not depend on this file.
 
 mod weave;
 
@@ -29,7 +29,7 @@ pub(crate) struct Changes {
 
 type Labels = Vec<(&'static str, String)>;
 
-/// What is counted outside of the report.
+/// Counters that are not part of the report.
 pub(crate) struct Counts<'a> {
     pub(crate) data: &'a Counters,
     /// Connections that ended after they were established.
@@ -41,11 +41,11 @@ pub(crate) struct Counts<'a> {
     /// The longest turn of the event loop lately.
     pub(crate) longest_turn: Duration,
     pub(crate) gossip: weft_gossip::Counters,
-    /// Peers and words of theirs that there was no room for, by which bound.
+    /// Peers and peer entries ignored for lack of room, by limit.
     pub(crate) left_out: [(&'static str, u64); 3],
     /// How often frames to a peer changed their datapath.
     pub(crate) datapath_changes: Changes,
-    /// Whether `/ready` says so.
+    /// Whether `/ready` succeeds.
     pub(crate) is_ready: bool,
     /// How DNS queries ended; none without a resolver.
     pub(crate) queries: Vec<(Outcome, u64)>,

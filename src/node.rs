@@ -1,12 +1,11 @@
 //! The node: the peer on this host.
 //!
-//! One task, one loop, in a fixed order: what the peer wants done is carried out until it wants
-//! nothing more ([`effects`]); then the forwarding snapshot is replaced if something in it changed; then the loop
-//! waits for whatever comes first: input, a report of the data plane, a deadline. What the peer's machines mean
-//! for each other is in the crate `peer`.
+//! One task runs one loop in a fixed order: carry out all of the peer's effects ([`effects`]); replace the forwarding
+//! snapshot if it changed; wait for input, a data-plane report or a deadline. The wiring between the peer's state
+//! machines is in the crate `peer`.
 //!
-//! The loop waits for no disk: a thread writes the state, and what rests on a change waits as data until that
-//! is kept ([`persisted`]).
+//! The loop never waits for the disk: a thread writes the state, and anything that depends on a change is queued until
+//! the change is persisted ([`persisted`]).
 
 mod bindings;
 mod containers;
@@ -88,13 +87,13 @@ use weft_dataplane::{Activity, DataPlane, Egress, GotResponse, Report, Sighting}
 
 /// How often MACs are aged and the report's slow parts are looked at.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
-/// How often it is looked whether what is sent to a neighbour is answered by anything.
+/// How often to check whether neighbours respond to the traffic sent to them.
 const TRAFFIC_INTERVAL: Duration = Duration::from_millis(500);
 /// Inputs, or reports, handled before the peer's effects are carried out, so that a flood of one kind of input
 /// cannot keep the deadlines from being met.
 const BUDGET: usize = 64;
 
-/// All of one peer.
+/// The peer and its host.
 pub(crate) struct Node {
     config: Config,
     persisted: Persisted,
@@ -106,12 +105,12 @@ pub(crate) struct Node {
     gateways: Gateways,
     last_neighbours: LastNeighbours,
     services: Services,
-    /// Processes that were gone at the last review, and had something still.
+    /// Processes that had exited at the last review but still held resources.
     ended: BTreeSet<ContainerId>,
     /// Addresses of gateways and services that were gone at the last review.
     orphans: BTreeSet<InnerAddress>,
     names: Names,
-    /// Names that containers could not have, to be told of once.
+    /// Refused container names, so that each is logged once.
     refused_names: BTreeSet<String>,
     placements: Placements,
     /// When MACs were registered whose ports need not be there yet.
@@ -138,17 +137,17 @@ pub(crate) struct Node {
 struct Mesh {
     /// Keys to seal with towards each connection.
     sessions: BTreeMap<ConnId, Egress>,
-    /// What goes on on each connection.
+    /// The traffic on each connection.
     activity: BTreeMap<ConnId, Arc<Activity>>,
     /// What is sent to each peer, if it matters.
     demand: BTreeMap<PeerName, Arc<Activity>>,
-    /// What the host called itself when that was last looked at.
+    /// The host name at the last check.
     host_name: Option<Nickname>,
-    /// How many peers were reached, of how many, when the service manager was last told.
+    /// Reachable and known peers, as last reported to the service manager.
     standing: Option<(usize, usize)>,
     /// Connections that ended after they were established.
     terminations: u64,
-    /// The forwarding snapshot is not how the host is any more.
+    /// The forwarding snapshot is out of date.
     stale: bool,
 }
 
@@ -278,7 +277,7 @@ impl Node {
         self.peer.poll_timeout().map_or(far, |(at, _)| at)
     }
 
-    /// Tells the allocator, which counts the time of sleep too, what it is; before it is called.
+    /// Gives the allocator the uptime, including time suspended. Call before using the allocator.
     fn tell_uptime(&mut self) {
         self.peer
             .ipam
@@ -321,7 +320,7 @@ impl Node {
                 "another directory is in the place of the state directory, mounted over it perhaps. It is not written to, and this peer's state is in the one below: stop weft, bring the two together, and launch it"
                     .to_owned(),
             ),
-            // No farewell: it would be taken for one of the host whose name this is.
+            // No farewell: peers would attribute it to the host that owns this name.
             Outcome::AnotherMachine => return Err(AnotherMachine),
         }
         Ok(())
@@ -357,7 +356,7 @@ impl Node {
         }
     }
 
-    /// Tells the router where frames went since the last time, and whether anything came from there.
+    /// Reports to the router where frames were sent since the last call, and whether anything came back.
     fn look_at_traffic(&mut self) {
         let now = Instant::now();
         for (conn, activity) in &self.mesh.activity {
@@ -374,7 +373,7 @@ impl Node {
         for (peer, _) in self.mesh.demand.iter().filter(|(_, d)| d.take().is_some()) {
             self.peer.router.handle_demand(*peer, now);
         }
-        // What the kernel carries shows in no count of ours: the peer is taken for one that is talked to.
+        // Our counters miss traffic that the kernel forwards, so assume that these peers are in use.
         for peer in self.datapaths.kernel.keys() {
             self.peer.router.handle_demand(*peer, now);
         }
@@ -385,8 +384,7 @@ impl Node {
         self.review_resolver();
     }
 
-    /// What nobody waits for: old MACs go, what is left of containers and of an earlier run, and who is not
-    /// heard of any more.
+    /// Periodic cleanup: old MACs, leftovers of containers and of an earlier run, and peers that have gone silent.
     async fn maintain(&mut self) {
         let now = Instant::now();
         self.review_macs().await;
@@ -404,11 +402,11 @@ impl Node {
         self.peer.maintain(now);
     }
 
-    /// Ends the router in order: the others hear of it at once, and the state says it was meant.
+    /// Shuts down cleanly: peers are notified at once, and the state records a clean stop.
     async fn stop(mut self) {
         info!("stopping");
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
-        // What others are still to hear of addresses goes before the farewell.
+        // Pending address messages are sent before the farewell.
         self.persisted.state.stopped_cleanly = true;
         self.persisted.save();
         self.settle_disk().await;
@@ -420,7 +418,7 @@ impl Node {
         tokio::time::sleep(Duration::from_millis(100)).await;
         self.peer.router.shutdown(Instant::now());
         self.carry_out().await;
-        // The others have heard that we stop, and nobody would look after who may send.
+        // Peers know that we are stopping, and nothing would maintain the list of allowed senders.
         self.datapaths.vxlan.stop().await;
         tokio::time::sleep(Duration::from_millis(50)).await;
         self.settle_disk().await;
@@ -429,7 +427,7 @@ impl Node {
         }
     }
 
-    /// Has the service manager show how things stand, if there is one.
+    /// Reports the status to the service manager, if there is one.
     fn tell_manager(&mut self) {
         let reached = self.peer.router.routes().unicast.len();
         let known = self.peer.links().info().len().max(reached);

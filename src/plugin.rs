@@ -1,12 +1,11 @@
 //! `weft plugin`: the Docker network plugin's socket, in a process of its own.
 //!
-//! It is not the router's business: dockerd waits for this socket's owner without any limit, and for
-//! seconds at its start if nobody owns it. So it lives on when the router stops, to say so, and has no
-//! state that could be lost. The router starts one when it starts, and again if it dies.
+//! It is separate from the router because dockerd waits indefinitely for this socket's owner, and for seconds at
+//! startup if there is none. So the plugin outlives the router, to report that it has stopped, and has no state to
+//! lose. The router starts it, and restarts it if it dies.
 //!
-//! The socket belongs to whoever put it there last: a new plugin takes the path over in one step, and
-//! the one before ends when it sees that. So there is no moment without a plugin, and deleting the
-//! socket ends it.
+//! The newest plugin owns the socket: it takes over the path atomically, and the previous one exits when it notices. So
+//! there is never a moment without a plugin, and deleting the socket stops it.
 
 use std::fs;
 use std::io;
@@ -84,7 +83,7 @@ async fn serve(socket: &Path, args: &PluginArgs) -> anyhow::Result<()> {
     let role = if args.swarm { Role::Swarm } else { Role::Host };
     let network = weave_name::docker_network(weave_name::is_called());
     let plugin = Arc::new(Plugin::new(router.clone(), role));
-    // What is to be done for a host once is the host's own plugin's.
+    // Once-per-host work is left to the host's own plugin.
     if role == Role::Host {
         tokio::spawn(network::keep(
             Arc::clone(&plugin),
@@ -97,13 +96,13 @@ async fn serve(socket: &Path, args: &PluginArgs) -> anyhow::Result<()> {
         .fallback(call)
         .layer(DefaultBodyLimit::max(MAX_BODY))
         .with_state(plugin);
-    // Docker's first process in a container gets no signal it does not wait for.
+    // As PID 1 in a container, the process only gets signals that it handles.
     let mut stop = signal(SignalKind::terminate())?;
     let lost = lose(path.clone(), number);
     tokio::select! {
         served = axum::serve(listener, calls).with_graceful_shutdown(lost) => {
             served?;
-            info!("the plugin's socket is another's or gone: this process ends");
+            info!("the plugin's socket was replaced or deleted: exiting");
         }
         _ = stop.recv() => info!("told to end"),
     }
@@ -116,7 +115,7 @@ async fn call(State(plugin): State<Arc<Plugin>>, uri: Uri, body: Bytes) -> Respo
     (status, [(header::CONTENT_TYPE, CONTENT_TYPE)], answer.body).into_response()
 }
 
-/// A socket for root alone, put in the place of the last plugin's; and the number of its file.
+/// Replaces the previous plugin's socket with a root-only one; returns it and its inode number.
 fn listen(path: &Path) -> anyhow::Result<(UnixListener, u64)> {
     if fs::symlink_metadata(path).is_ok() && !is_plugins(path) {
         return Err(own_socket::foreign(path));
@@ -146,7 +145,7 @@ fn is_plugins(path: &Path) -> bool {
     is_socket && (has_drivers_name(path) || own_socket::is_own(path) || is_left_over(path))
 }
 
-/// Whether a socket is where dockerd looks for plugins, and nobody listens on it. Releases that marked none left such.
+/// Whether a socket is in dockerd's plugin directory with no listener, as left by releases that did not mark it.
 fn is_left_over(path: &Path) -> bool {
     // There, or in a folder for the one plugin.
     let mut folders = path.ancestors().skip(1).take(2);
@@ -158,7 +157,7 @@ fn has_drivers_name(path: &Path) -> bool {
     name.starts_with(network::DRIVER)
 }
 
-/// Has dockerd find the plugin by the names that scripts for Weave Net know. One that somebody answers at stays.
+/// Links the driver names that Weave Net scripts use to the plugin. A socket that has a listener is left alone.
 fn link(socket: &Path) -> io::Result<()> {
     for driver in weave_name::drivers(weave_name::is_called()) {
         let link = socket.with_file_name(format!("{driver}.sock"));
@@ -175,7 +174,7 @@ fn link(socket: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Comes back when the socket is no longer ours.
+/// Returns when the socket is no longer ours.
 async fn lose(path: PathBuf, number: u64) {
     let mut looks = tokio::time::interval(SOCKET_INTERVAL);
     while fs::metadata(&path).is_ok_and(|file| file.ino() == number) {
@@ -247,13 +246,13 @@ fn spawn(mut command: Command) -> io::Result<Child> {
     command.spawn()
 }
 
-/// Whether our log goes where a process that outlives us may write too: to a file or the journal. Who reads
-/// it from a pipe would wait for that process as well.
+/// Whether our log is a file or the journal, which a process that outlives us may share. The reader of a pipe would
+/// wait for that process too.
 fn log_lasts() -> bool {
     log::stderr().is_ok_and(|(_, log)| log.is_file() || log::is_journal(&log))
 }
 
-/// A log of its own for such a process, which we pass on as long as we run. It never waits for us.
+/// A separate log for such a process, which we forward while we run. It never blocks on us.
 fn passed_on() -> io::Result<OwnedFd> {
     let (mut ours, theirs) = UnixStream::pair()?;
     theirs.set_nonblocking(true)?;
@@ -266,9 +265,9 @@ fn passed_on() -> io::Result<OwnedFd> {
 const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1.2+json";
 /// The longest request, in bytes; real ones are a few hundred.
 const MAX_BODY: usize = 1 << 20;
-/// How often the socket is looked at.
+/// How often the socket is checked.
 const SOCKET_INTERVAL: Duration = Duration::from_secs(1);
-/// How often we look whether Docker was installed.
+/// How often to check whether Docker was installed.
 const INSTALLED: Duration = Duration::from_secs(2);
 /// The shortest and the longest wait before a plugin that ended is started again.
 const RESTART: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));

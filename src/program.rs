@@ -1,4 +1,4 @@
-//! This program, started once more: what its arguments and its environment are then.
+//! Re-executing this program, with the right arguments and environment.
 
 use std::env;
 use std::ffi::OsString;
@@ -14,9 +14,9 @@ use crate::log;
 const PASSWORD: &str = "WEFT_PASSWORD";
 /// A switch: its value, if it has one, is in the same word.
 const FOREGROUND: &str = "--foreground";
-/// What of our environment is nobody else's business.
+/// Environment variables that other processes must not inherit.
 const SECRETS: [&str; 2] = [PASSWORD, "NOTIFY_SOCKET"];
-/// Its words were arguments of the first process, and some of them are none of the next.
+/// Its contents were arguments of the first process, and some do not apply to the next.
 const ARGS: &str = "WEFT_ARGS";
 
 /// Reads the arguments of `launch` again, or says what is wrong with them.
@@ -38,8 +38,8 @@ pub(crate) fn hide_password(args: &LaunchArgs) -> anyhow::Result<()> {
     Err(error).context("cannot start over without the password among the arguments")
 }
 
-/// This program with the same arguments, in the foreground whatever they say: one that went to the background would start
-/// itself again without end. The password file may be a pipe, which is read once; so what was in it is handed on.
+/// This program with the same arguments, always in the foreground: a background run would restart itself forever. The
+/// password file may be a pipe that can be read only once, so its contents are passed on.
 pub(crate) fn same_again(password: Option<&Password>) -> Command {
     let given: Vec<_> = env::args_os().skip(1).collect();
     let mut command = Command::new("/proc/self/exe");
@@ -62,12 +62,12 @@ pub(crate) fn companion<const N: usize>(words: [&str; N]) -> Command {
         command.env_remove(secret);
     }
     log::pass_format_on(&mut command);
-    // A group of its own is what a Ctrl-C does not reach.
+    // A separate process group does not receive Ctrl-C.
     command.stdin(Stdio::null()).process_group(0);
     command
 }
 
-/// Has the router of this process begin anew, as if it were launched now; comes back only if it cannot.
+/// Re-executes the router as if it were launched now; returns only on failure.
 pub(crate) fn start_over(password: Option<&Password>) -> anyhow::Error {
     let error = same_again(password).exec();
     anyhow::Error::from(error).context("cannot start the router over")

@@ -1,9 +1,8 @@
-//! `weft proxy`: the process around [`weft_plugin::proxy`], its socket, its log and its end; and the
-//! router's part, which starts it.
+//! `weft proxy`: the process around [`weft_plugin::proxy`] (its socket, logging and shutdown), and the router code that
+//! starts it.
 //!
-//! It lives on when the router ends: shells that `weft env` led to it would have no Docker otherwise.
-//! Only a proxy of another version of the program is replaced, when a router of this one starts. It ends by itself when
-//! another program takes its socket's place.
+//! It outlives the router, since shells that `weft env` pointed at it would otherwise lose Docker. A starting router
+//! replaces only a proxy of a different version. The proxy exits when another program replaces its socket.
 
 use std::ffi::OsString;
 use std::io;
@@ -35,7 +34,7 @@ use crate::program::companion;
 /// Runs `weft proxy` until it is told to end.
 ///
 /// # Errors
-/// Its socket cannot be had, or dockerd's address is none.
+/// Its socket cannot be bound, or dockerd's address is invalid.
 pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
     log::begin_on_stderr(LogLevel::Info);
     let daemon: Daemon = args.docker.parse()?;
@@ -46,7 +45,7 @@ pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
         let place = take()?;
         let mut stop = signal(SignalKind::terminate()).context("cannot wait for a signal")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for a signal")?;
-        info!(socket = %socket.display(), docker = %daemon, "Docker's API is here too");
+        info!(socket = %socket.display(), docker = %daemon, "serving Docker's API");
         let options = create_options(&args.flags)?;
         let proxy = Arc::new(Proxy::new(daemon, Client::new(&global.socket), options));
         for at in &args.flags.docker_host {
@@ -64,7 +63,7 @@ pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
                     let serve = proxy.serve_at(further, move || HeldSocket::bind(&path));
                     tokio::spawn(async {
                         if let Err(error) = serve.await {
-                            warn!(%error, "Docker's API is not there any more");
+                            warn!(%error, "no longer serving Docker's API at this address");
                         }
                     });
                 }
@@ -96,7 +95,7 @@ fn create_options(flags: &ProxyFlags) -> anyhow::Result<CreateOptions> {
     })
 }
 
-/// With what TLS is spoken at TCP ports: as it was said, or as dockerd itself does.
+/// The TLS files for TCP ports: those given by flags, or else dockerd's own.
 fn tls_files(flags: &ProxyFlags) -> anyhow::Result<Option<TlsFiles>> {
     if !flags.tls && !flags.tlsverify && flags.tlscert.is_none() {
         return Ok((!flags.no_detect_tls).then(TlsFiles::of_dockerd).flatten());
@@ -127,8 +126,8 @@ fn is_wanted(docker: &Path) -> bool {
     std::env::var_os(DOCKER_HOST).is_some() || docker.exists()
 }
 
-/// Starts the proxy as a process that outlives us, as soon as there is Docker, and again when it ends; and has
-/// containers attached that started while no router was there.
+/// Starts the proxy as a process that outlives us as soon as Docker is present, and restarts it when it exits. Also
+/// attaches containers that started while no router was running.
 pub(crate) fn keep_running(router: &Path, args: &HostArgs, flags: &ProxyFlags) {
     let docker = args.docker_socket.0.clone().filter(|_| !args.no_proxy);
     let mut proxy = docker.map(|docker| Keeper {
@@ -169,7 +168,7 @@ struct Keeper {
     router: PathBuf,
     socket: PathBuf,
     docker: PathBuf,
-    /// What it is started with beyond that.
+    /// Its additional arguments.
     flags: Vec<OsString>,
     /// The process we started last, until it is found to have ended.
     child: Option<Child>,
@@ -195,7 +194,7 @@ impl Keeper {
     }
 }
 
-/// The time between two starts: longer each time, for a proxy that cannot have its socket says so each time.
+/// The backoff between starts. It grows, because a proxy that cannot bind its socket logs that each time.
 #[derive(Default)]
 struct Pause {
     last: Option<Instant>,
@@ -203,7 +202,7 @@ struct Pause {
 }
 
 impl Pause {
-    /// Whether it is time to start again; it is taken for done then.
+    /// Whether it is time to start again; if so, the start is recorded.
     fn is_over(&mut self) -> bool {
         let since = self.last.map(|last| last.elapsed());
         if since.is_some_and(|since| since < self.length) {
@@ -246,6 +245,6 @@ fn said(started: io::Result<Child>, without: &str) -> Option<Child> {
 
 /// Where dockerd is, for the proxy; if it is set, that is not a socket to wait for.
 const DOCKER_HOST: &str = "WEFT_DOCKER_HOST";
-/// How often we look, which costs a few system calls.
+/// The check interval; each check costs a few system calls.
 const INTERVAL: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);

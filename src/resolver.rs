@@ -1,16 +1,13 @@
-//! The resolver: DNS sockets around `weft_dns::answer`, and the way to upstream servers.
+//! The resolver: DNS sockets around `weft_dns::answer`, and forwarding to upstream servers.
 //!
-//! Names of containers are answered from a copy of the name table that the node replaces; the rest is
-//! passed on as it came and the reply passed back as it came. Nothing a client sends ends the service
-//! or takes it from others: what a client may have under way is bounded, in total and for each client,
-//! and one that does not go on is hung up on.
+//! Container names are answered from a copy of the name table that the node replaces; other queries and their replies
+//! are relayed unchanged. No client can stop the service or starve others: outstanding work is limited in total and per
+//! client, and stalled clients are disconnected.
 //!
-//! All of it has a thread of its own: no flood of queries holds up the node, and nothing the node does holds up
-//! names.
+//! The resolver has its own thread, so a flood of queries does not delay the node, and the node does not delay queries.
 //!
-//! [`listeners`] is about where it listens, [`service`] serves what comes in there, [`upstream`] holds the servers
-//! to ask and asks them, [`quota`] the bounds, [`address_networks`] which
-//! of several addresses a client can reach.
+//! [`listeners`] decides where to listen, [`service`] serves queries, [`upstream`] queries the upstream servers,
+//! [`quota`] enforces the limits, and [`address_networks`] picks the addresses that a client can reach.
 
 mod address_networks;
 mod listeners;
@@ -87,8 +84,7 @@ impl Resolver {
         })
     }
 
-    /// Has those at these bridges reach the resolver soon, and no others any more. What does not work is tried again
-    /// and again.
+    /// Sets the bridges from which the resolver is reachable. Takes effect asynchronously; failures are retried.
     pub(crate) fn set_reach(&self, reach: Reach) {
         self.plan.send_if_modified(|plan| {
             let changed = plan.reach != reach;
@@ -100,13 +96,13 @@ impl Resolver {
         });
     }
 
-    /// Whether it knows by now who reaches it. One that has ended learns nothing more.
+    /// Whether the resolver has processed the latest plan, or has ended.
     pub(crate) fn is_settled(&self) -> bool {
         let number = self.plan.borrow().number;
         self.found.has_changed().is_err() || self.found.borrow().number >= number
     }
 
-    /// Waits until they do, or it has been tried, for a moment at the most.
+    /// Waits briefly until the latest plan has been applied or attempted.
     pub(crate) async fn reached(&self) {
         let number = self.plan.borrow().number;
         let mut found = self.found.clone();
@@ -115,7 +111,7 @@ impl Resolver {
         let _ = timeout(LISTEN_TIMEOUT, done).await;
     }
 
-    /// Ends the service, and waits for a moment until nothing is left of it.
+    /// Stops the service and waits briefly for it to shut down.
     pub(crate) async fn end(self) {
         let Self {
             plan, mut found, ..
@@ -125,14 +121,14 @@ impl Resolver {
         let _ = timeout(LISTEN_TIMEOUT, ended).await;
     }
 
-    /// Has answers lead to where the asker is, by what is known now.
+    /// Updates the data used to answer with addresses in the client's network.
     pub(crate) fn set_address_networks(&self, address_networks: AddressNetworks) {
         self.service
             .address_networks
             .store(Arc::new(address_networks));
     }
 
-    /// Who does not reach the resolver at present, and why.
+    /// Which clients currently cannot reach the resolver, and why.
     pub(crate) fn trouble(&self) -> Vec<String> {
         if self.found.has_changed().is_err() {
             return vec!["the resolver has ended: start weft again".to_owned()];
@@ -140,7 +136,7 @@ impl Resolver {
         self.found.borrow().trouble.clone()
     }
 
-    /// The servers that are asked what is not ours, in this order.
+    /// The upstream servers, in the order they are queried.
     pub(crate) fn upstream(&self) -> Vec<SocketAddr> {
         self.service.upstream.servers().to_vec()
     }
@@ -165,7 +161,7 @@ pub(crate) enum StartError {
         address: SocketAddr,
         /// `UDP` or `TCP`.
         transport: &'static str,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
     /// The system gave no random bytes.
@@ -195,7 +191,7 @@ fn remedy(error: &io::Error, address: SocketAddr) -> String {
     }
 }
 
-/// Whether no host has the address of its own accord.
+/// Whether the address is IPv4 link-local, which no host has by default.
 fn is_link_local(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V4(ip) if ip.is_link_local())
 }

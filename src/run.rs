@@ -1,47 +1,47 @@
-//! What tells the runs of one peer apart: a number that grows with each start, whatever the clock shows.
+//! Run numbers, which distinguish the runs of a peer and grow with each start regardless of the clock.
 //!
-//! It is made of the time of the start in seconds and 16 random bits. Of two hosts with one disk the one that
-//! started first goes on, so a clock that is behind must not make a copy older than the first one: no run
-//! started before those that its state tells of.
+//! A number consists of the start time in seconds and 16 random bits. Of two hosts with the same disk, the one that
+//! started first wins, so a slow clock must not make a copy look older: no run starts before those recorded in its
+//! state.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// What the clock shows, in Unix seconds.
+/// The wall-clock time in Unix seconds.
 pub(crate) fn unix_seconds() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |d| d.as_secs())
 }
 
-/// The number of a run that starts now: greater than the one `before`, later if it started later, and another
-/// one than a copy of this host has that starts in the same second.
+/// The number of a run that starts now. It is greater than `before`, grows with the start time, and differs from that
+/// of a clone of this host that starts in the same second.
 ///
-/// A number that no clock can have given is a member's lie, and there would be none above it.
+/// A number that no clock could have produced was forged by a member, and would leave no room above it.
 pub(crate) fn number(now: u64, random: u64, before: u64) -> u64 {
     let before = (before <= latest(now)).then_some(before >> SHIFT);
     let started = before.map_or(now, |before| now.max(before + 1));
     (started << SHIFT) | (random & ((1 << SHIFT) - 1))
 }
 
-/// When a run with this number started, in Unix seconds, by the best that is known.
+/// The best estimate of when a run with this number started, in Unix seconds.
 pub(crate) fn started(number: u64) -> u64 {
     number >> SHIFT
 }
 
-/// The greatest number that a run may have by now. It grows faster than runs are begun, so above every number that is
-/// let pass there is room for another.
+/// The highest valid run number at this time. It grows faster than runs start, so there is always room above an
+/// accepted number.
 pub(crate) fn latest(now: u64) -> u64 {
     horizon(now) << SHIFT
 }
 
-/// The latest time that a peer may tell of by now, in Unix seconds, for clocks that are wrong too. What is later is a
-/// member's lie: nothing could follow it.
+/// The latest timestamp accepted from a peer, in Unix seconds, allowing for wrong clocks. A later one was forged by a
+/// member: nothing could supersede it.
 pub(crate) fn horizon(now: u64) -> u64 {
     now.max(WRITTEN) + CENTURY
 }
 
 const SHIFT: u32 = 16;
-/// No clock that is right shows less: the Unix time at which this was written.
+/// The Unix time when this was written; no correct clock shows less.
 const WRITTEN: u64 = 1_760_000_000;
 /// In seconds.
 const CENTURY: u64 = 100 * 365 * 86_400;

@@ -1,7 +1,7 @@
-//! The router's files in the runtime directory: its control socket, its process number, and the way to the list of
-//! joined bridges.
+//! The router's files in the runtime directory: its control socket, its PID file, and the link to the list of joined
+//! bridges.
 //!
-//! Cleaners and people delete them. A router without them cannot be commanded, so they are looked after.
+//! Cleanup jobs and people delete them. A router without them cannot be controlled, so they are recreated.
 
 use std::fs;
 use std::io;
@@ -20,20 +20,20 @@ use weft_net::bridge_link;
 use crate::event::Input;
 use crate::{http, socket};
 
-/// How often it is looked whether the files are there.
+/// How often to check that the files exist.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is there only while the router runs.
+/// The files that exist only while the router runs.
 pub(crate) struct RuntimeFiles {
     socket: PathBuf,
     pid_file: PathBuf,
-    /// The number of the socket's file, by which it is known.
+    /// The inode number that identifies our socket.
     inode: Arc<AtomicU64>,
     upkeep: JoinHandle<()>,
 }
 
 impl RuntimeFiles {
-    /// Opens the control socket, says which process this is, and where its state directory has the list.
+    /// Opens the control socket, writes the PID file, and links to the list in the state directory.
     ///
     /// # Errors
     /// One of the files cannot be made; the error says which.
@@ -47,7 +47,7 @@ impl RuntimeFiles {
         let pid_file = socket.with_file_name("weft.pid");
         write_pid(&pid_file).with_context(|| format!("cannot write {}", pid_file.display()))?;
         if let Err(error) = bridge_link::lead(&bridge_link::list_beside(socket), state_dir) {
-            warn!(%error, "which bridges are joined is forgotten at a reboot");
+            warn!(%error, "cannot save which bridges are joined: a reboot will lose the list");
         }
         let inode = Arc::new(AtomicU64::new(inode));
         let upkeep = tokio::spawn(keep(
@@ -84,7 +84,7 @@ fn write_pid(path: &Path) -> io::Result<()> {
     fs::write(path, format!("{}\n", std::process::id()))
 }
 
-/// Puts back what is gone. What somebody else put in its place stays.
+/// Recreates missing files. A file that something else put in their place is left alone.
 async fn keep(
     socket: PathBuf,
     pid_file: PathBuf,
@@ -107,7 +107,7 @@ async fn keep(
         let mut done = Ok(());
         if is_gone(&socket) || socket::is_displaced(&socket) {
             done = serve(&socket, &inputs).map(|(fresh, number)| {
-                info!(path = %socket.display(), "the control socket is gone: it is made again");
+                info!(path = %socket.display(), "the control socket is gone: recreating it");
                 // Calls that are under way go on.
                 std::mem::replace(&mut serving, fresh).abort();
                 inode.store(number, Ordering::Relaxed);
@@ -122,7 +122,7 @@ async fn keep(
         if let Err(error) = &done
             && !has_failed
         {
-            warn!(%error, "the control socket or a file beside it cannot be put back");
+            warn!(%error, "cannot restore the control socket or a file next to it");
         }
         has_failed = done.is_err();
     }

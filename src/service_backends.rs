@@ -1,4 +1,4 @@
-//! Which containers serve a service at present.
+//! The current backends of a service.
 
 use std::sync::Arc;
 
@@ -19,17 +19,17 @@ pub(crate) fn overshadowed<'a>(
     ))
 }
 
-/// Containers that may serve.
+/// Candidate backends.
 #[derive(Debug)]
 pub(crate) struct Candidates {
     /// Of hosts within reach.
     pub(crate) reached: Vec<Container>,
-    /// Of hosts that were lost a moment ago, and may be back in another: their routers may be upgraded.
+    /// On hosts that were just lost and may be back soon, for example after a router upgrade.
     pub(crate) lost: Vec<Container>,
 }
 
 impl Candidates {
-    /// Finds out who serves. Where that is nobody else, it is who is on a lost host, so that connections wait for it.
+    /// Selects the backends. If there are no others, uses those on lost hosts, so that connections wait for them.
     pub(crate) fn balance(&self, service: &Arc<Service>) -> Balanced {
         let of = |containers: &[Container]| {
             let containers = containers.iter();

@@ -1,8 +1,8 @@
-//! A unix socket for root alone, and whose it is.
+//! A root-only Unix socket, and how to tell whether it is ours.
 //!
-//! A router that was killed leaves its socket behind, and the next one takes its place. What another program
-//! made is never removed, whether that program runs or not. So ours is known by its usual name, or by a
-//! second name that we gave it: the same file, beside it.
+//! A killed router leaves its socket behind, and the next one replaces it. Another program's socket is never removed,
+//! whether or not that program is running. Ours is recognized by its usual name, or by a hard link that we create next
+//! to it.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, Permissions};
@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 
 use tokio::net::UnixListener;
 
-/// What only weft calls a socket.
+/// The socket name that only weft uses.
 const NAME: &str = "weft.sock";
-/// And what only weft calls the directory it is in.
+/// The directory name that only weft uses.
 const DIRECTORY: &str = "weft";
 
-/// Listens at `path`, in the place of what a weft that is gone left there.
+/// Listens at `path`, replacing a stale weft socket.
 ///
 /// # Errors
 /// Something else is there, or the socket or its directory cannot be made.
@@ -79,7 +79,7 @@ fn is_taken(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
-/// Removes what [`listen`] made, if it is what is there still.
+/// Removes the socket that [`listen`] created, unless it has been replaced.
 pub(crate) fn remove(path: &Path, inode: u64) {
     if fs::symlink_metadata(path).is_ok_and(|there| there.ino() == inode) {
         let _ = fs::remove_file(path);
@@ -89,7 +89,7 @@ pub(crate) fn remove(path: &Path, inode: u64) {
     }
 }
 
-/// Why what is there is not to be removed.
+/// Why the existing file must not be removed.
 fn objection(path: &Path, there: &fs::Metadata) -> Option<&'static str> {
     if !there.file_type().is_socket() {
         return Some("there is something else than a socket");

@@ -1,8 +1,7 @@
-//! Puts a router together and runs it: the order in which its parts come up, and why it may fail.
+//! Assembles and runs a router: the startup order, and the ways it can fail.
 //!
-//! What can be refused is refused before anything on the host is touched: arguments, rights, a
-//! second router. The control socket comes up last, so that whoever can talk to the router finds it
-//! complete.
+//! Arguments, permissions and the absence of a second router are checked before the host is touched. The control socket
+//! comes up last, so that clients always find a complete router.
 
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
@@ -113,7 +112,7 @@ async fn start(
     found.state.stopped_cleanly = false;
     found.state.targets = targets.iter().map(ToString::to_string).collect();
     let unsaved = match found.store.save(&found.state) {
-        // A peer that was there before can do without for a while, and its containers need it.
+        // An existing peer can run without saving for a while, and its containers need it.
         Err(error) if !found.is_new => Some(format!("{:#}", anyhow::Error::from(error))),
         saved => saved.map(|()| None)?,
     };
@@ -180,7 +179,7 @@ async fn start(
     }
     let launched = Launched::new(&config.settings, config.mesh.password);
     if let Err(error) = launched.save(&config.state_dir) {
-        warn!(%error, "how this host was launched is not noted for the next time");
+        warn!(%error, "cannot save the launch settings for the next run");
     }
     listen_to_signals(&inputs_in, read_again)?;
     start_plugin(args, socket);
@@ -226,7 +225,7 @@ struct Found {
 }
 
 impl Found {
-    /// Has the state kept from here on, which could not be written at first if `unsaved` says why.
+    /// Starts persisting the state. `unsaved` is why the first write failed, if it did.
     fn into_persisted(mut self, unsaved: Option<String>) -> io::Result<Persisted> {
         let whole = self.state.clone();
         // The writer has them.
@@ -260,7 +259,7 @@ async fn open_state(dir: &Path) -> anyhow::Result<(Identity, Found)> {
         }
         Verdict::Another => {
             set_aside = Some(store.set_aside()?);
-            // Where the others are is no secret of the one we were copied from.
+            // The targets are not private to the host we were cloned from.
             let (targets, stopped_cleanly) = (state.targets, state.stopped_cleanly);
             state = State {
                 targets,
@@ -289,7 +288,7 @@ async fn open_state(dir: &Path) -> anyhow::Result<(Identity, Found)> {
     Ok((identity, found))
 }
 
-/// Whom to dial: what was given, and what was known before, unless the caller wants to begin afresh.
+/// The targets to dial: those given and, unless the caller starts afresh, those of the last run.
 fn targets(config: &Config, state: &State) -> Vec<Target> {
     let mut targets = config.mesh.targets.clone();
     if config.mesh.resume {
@@ -320,8 +319,7 @@ fn pools(config: &Config, state: &State, targets: usize, now: Instant) -> anyhow
     Ok(Pools::new(settings, saved, random_seed()?, now)?)
 }
 
-/// The networks this host was in, brought up again. One that cannot be is tried again when somebody
-/// uses it anew.
+/// Brings this host's previous networks up again. One that fails is retried when it is next used.
 async fn networks(config: &Config, state: &State, host: &mut Host) -> Networks {
     let mut networks = Networks::default();
     let kept = state.networks.iter();
@@ -342,7 +340,7 @@ async fn networks(config: &Config, state: &State, host: &mut Host) -> Networks {
     networks
 }
 
-/// The names of this host's containers, and who answers for all.
+/// The names of this host's containers, and the resolver.
 fn names(config: &Config, state: &State) -> anyhow::Result<(NameTable, Names)> {
     let mut table = NameTable::new(config.name);
     if let Some(dns) = &config.dns {
@@ -376,7 +374,7 @@ async fn announce(docker: DockerSockets) {
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 }
 
-/// Has everybody on the host read something at an address, which the flag gave.
+/// Serves pages to all local users at the address given by `flag`.
 async fn open_page(addr: SocketAddr, flag: &str, pages: axum::Router) -> anyhow::Result<()> {
     let listener = TcpListener::bind(addr).await.with_context(|| {
         format!("cannot listen for status requests on {addr}: choose another {flag} (empty: none)")
@@ -385,8 +383,8 @@ async fn open_page(addr: SocketAddr, flag: &str, pages: axum::Router) -> anyhow:
     Ok(())
 }
 
-/// Ends the router when it is told to, and has it read its settings again at a SIGHUP; where that means that its
-/// terminal is gone, it ends too.
+/// Stops the router on a termination signal and reloads its settings on SIGHUP. A SIGHUP from a closed terminal stops
+/// it too.
 fn listen_to_signals(inputs: &mpsc::Sender<Input>, read_again: ReadAgain) -> io::Result<()> {
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let mut signals = signal(kind)?;
@@ -398,7 +396,7 @@ fn listen_to_signals(inputs: &mpsc::Sender<Input>, read_again: ReadAgain) -> io:
         });
     }
     for kind in [SignalKind::user_defined1(), SignalKind::user_defined2()] {
-        // Scripts that rotate logs send these. Whoever has once asked for a signal is not ended by it.
+        // Log rotation scripts send these. Once a handler is registered, the signal no longer kills the process.
         drop(signal(kind)?);
     }
     let mut hangups = signal(SignalKind::hangup())?;
@@ -425,7 +423,7 @@ fn start_plugin(args: &LaunchArgs, socket: &Path) {
         return;
     }
     if !plugin::docker_is_here() {
-        info!("no Docker on this host: its network plugin is started when there is");
+        info!("no Docker on this host: the network plugin will start once Docker is installed");
     }
     plugin::keep_running(socket.to_owned(), host, args.log_level);
 }

@@ -46,7 +46,7 @@ pub(crate) use writer::{Changes, Outcome, Writer};
 /// Version of the file's format; a file of another version is not read.
 const FORMAT: u32 = 1;
 
-/// All that is kept.
+/// The complete persistent state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct State {
@@ -91,7 +91,7 @@ pub(crate) struct State {
     /// Labels that operators gave our own containers, by their ids.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub operator_labels: BTreeMap<String, BTreeMap<String, String>>,
-    /// Those that their engines gave them, as far as those do not tell them again.
+    /// Labels from container engines that do not report them again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub engine_labels: BTreeMap<String, BTreeMap<String, String>>,
     /// How our own containers were attached, by their ids, for those that start again.
@@ -174,7 +174,7 @@ pub(crate) struct PoolState {
     pub saved: Form,
 }
 
-/// The two forms of the same. Both are read; the router writes the first one, which is all that releases before know.
+/// The two forms of a saved pool. Both are read; the router writes the first, the only one older releases know.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Form {
@@ -297,7 +297,7 @@ impl State {
         }
     }
 
-    /// The static key pair; `None` if what is kept is none.
+    /// The static key pair; `None` if the stored key is invalid.
     pub(crate) fn identity(&self) -> Option<Identity> {
         unhex_key(&self.secret).map(Identity::from_secret)
     }
@@ -318,7 +318,7 @@ impl State {
     /// Puts all pools into the form that the router writes.
     ///
     /// # Errors
-    /// A pool in the form for people makes none; which one, and why.
+    /// A pool in readable form is invalid; the error says which and why.
     fn pack(&mut self) -> Result<(), String> {
         for (range, pool) in &mut self.pools {
             if let Form::Readable(readable) = &pool.saved {

@@ -1,8 +1,8 @@
 //! The status address: the report and the metrics, for anybody on the host.
 //!
-//! Whoever connects is served at once: of too many connections one that asks for nothing is closed, the oldest of the
-//! address that holds most of them. An answer is good for all who ask within a second. So nobody keeps others out or
-//! costs the node more than two answers a second.
+//! Every client is served at once. With too many connections, an idle one is closed: the oldest from the address that
+//! has the most. Responses are cached for a second. So no client can lock others out or cost the node more than two
+//! responses a second.
 
 pub(crate) mod flows;
 
@@ -34,7 +34,7 @@ use crate::event::Failure;
 const MAX_CONNECTIONS: usize = 64;
 /// How old an answer may be.
 const CACHE_LIFETIME: Duration = Duration::from_secs(1);
-/// The rest after the system had no descriptor for a connection.
+/// The pause after running out of file descriptors for a connection.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// The most peers that the page draws with their connections: `MANY` there.
@@ -134,7 +134,7 @@ pub(crate) async fn serve(listener: TcpListener, pages: Router, addr: SocketAddr
     }
 }
 
-/// Finds the connection to close for another: whoever has only just connected may need a moment to ask.
+/// Picks the connection to close for a new one; a client that just connected may need a moment to send its request.
 fn most_dispensable(oldest_first: &VecDeque<Connection>) -> usize {
     let idle = oldest_first.iter().enumerate();
     let idle = idle.filter(|(_, connection)| !connection.asks.load(Ordering::Relaxed));
@@ -156,7 +156,7 @@ struct Answer {
     body: Bytes,
 }
 
-/// Gives the last answer again while it is fresh. Who asks while one is made waits for that.
+/// Serves the cached response while it is fresh. Requests that arrive while one is being built wait for it.
 async fn recent(State(recent): State<Recent>, request: Request, next: Next) -> Response {
     let page = request.uri().path().to_owned();
     let mut answers = recent.lock().await;
@@ -179,7 +179,7 @@ async fn recent(State(recent): State<Recent>, request: Request, next: Next) -> R
     Response::from_parts(parts, Body::from(body))
 }
 
-/// Keeps who talks to whom from other machines, for which the address may be open because they fetch the metrics.
+/// Hides the flows from other machines, which may have access to the address in order to scrape the metrics.
 async fn flows_stay_here(
     ConnectInfo(from): ConnectInfo<SocketAddr>,
     request: Request,

@@ -1,9 +1,8 @@
 //! The TCP streams under the control connections: accept, dial, read, write.
 //!
-//! Bytes only; what they mean is the router machine's affair. Each stream has a reading task, which
-//! hands what it got to the node's mailbox and waits while that is full, and a writing task, fed by
-//! a queue whose bytes are counted: a neighbour that does not read is cut off instead of filling the
-//! memory, and never holds up another one.
+//! This module only moves bytes; the router state machine interprets them. Each stream has a reader task, which feeds
+//! the node's mailbox and waits while it is full, and a writer task with a byte-limited queue. A neighbour that does
+//! not read is disconnected instead of filling the memory, and never blocks another.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,8 +33,8 @@ const MAX_QUEUED: usize = 8 * weft_wire::control::MAX_CONTROL;
 const LINGER: Duration = Duration::from_secs(2);
 /// How long sent bytes may stay unacknowledged before the kernel ends the stream (RFC 5482).
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest TCP segment, which every path carries (RFC 9293 §3.7.1): where longer packets are lost without
-/// a word the control connection would stand still, and it is what finds out about the path.
+/// The TCP maximum segment size that every path carries (RFC 9293 §3.7.1). On a path that silently drops longer
+/// packets, the control connection, which is needed to probe the path, would stall.
 const SEGMENT: u32 = 536;
 const READ_BUFFER: usize = 16 * 1024;
 
@@ -143,7 +142,7 @@ impl Streams {
         Ok(())
     }
 
-    /// Streams from an address that this host does not have any more: nothing will come by them.
+    /// Streams whose local address this host no longer has; nothing will arrive on them.
     pub(crate) fn stranded(&self) -> Vec<(ConnId, IpAddr)> {
         let mut known = BTreeMap::new();
         let streams = self.open.iter();
@@ -235,8 +234,8 @@ pub(crate) async fn accept_all(listener: TcpListener, inputs: mpsc::Sender<Input
                 }
             }
             Err(error) => {
-                // Out of file descriptors, or a client that was gone before we came: neither is
-                // mended by asking again at once.
+                // Out of file descriptors, or the client left before we accepted: an immediate retry helps with
+                // neither.
                 debug!(%error, "accept failed");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -253,14 +252,14 @@ struct OwnAddress {
 }
 
 impl OwnAddress {
-    /// Where to dial for an address that a host `name` has, or is. What leads here by a way that this host cannot take is
-    /// dialled directly, so that the router finds out that it is itself.
+    /// The address to dial for one that `name` resolves to. An address that leads to this host by a path it cannot use
+    /// is replaced with the local one, so that the router detects the self-connection.
     fn way_to(self, name: &str, address: SocketAddr, advertised: &[SocketAddr]) -> SocketAddr {
         let here = || SocketAddr::new(self.host.unwrap_or(Ipv4Addr::LOCALHOST.into()), self.port);
         // Debian has the host's own name at 127.0.1.1, where one with `--host` does not listen.
         let is_by_name = name.parse::<IpAddr>().is_err() && address.port() == self.port;
         let is_shut = address.ip().is_loopback() && self.host.is_some_and(|ip| !ip.is_loopback());
-        // Few NATs send back in what is sent to their own outer address.
+        // Few NATs support hairpinning.
         if (is_by_name && is_shut) || advertised.contains(&weft_net::udp::canonical(address)) {
             return here();
         }
@@ -279,7 +278,7 @@ async fn connect(
         .map_err(|e| format!("cannot resolve {host}: {e}"))?;
     addresses.truncate(MAX_ADDRESSES);
     let mut why = format!("{host} has no address");
-    // One that is dead must leave time for the others.
+    // A dead address must leave time for the others.
     let share = DIAL_TIMEOUT / u32::try_from(addresses.len()).unwrap_or(1).max(1);
     for address in addresses {
         let address = own.way_to(host, address, advertised);

@@ -1,4 +1,4 @@
-//! The answers that other hosts give to one question of this one: whoever asked waits for them, and nobody else.
+//! Collects other hosts' replies to a survey; only the caller waits for them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub(crate) struct Asked {
 }
 
 impl Asked {
-    /// Waits until all have answered, or for as long as they have.
+    /// Waits until all hosts have replied or the timeout expires.
     pub(crate) async fn gather(mut self) -> Survey {
         let deadline = tokio::time::Instant::now() + ANSWER_TIMEOUT;
         let mut hosts = Vec::new();

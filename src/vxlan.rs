@@ -1,13 +1,12 @@
-//! The Linux side of the fast datapath: the VXLAN, who may send to it, which MACs go by it.
+//! The Linux side of the fast datapath: the VXLAN device, its allowed senders, and the MACs routed through it.
 //!
-//! The device is there only while somebody is let in, and comes up only behind its guard. What a run
-//! before ours left is taken over as it is, since it may be carrying frames this very moment, and goes
-//! when its time is over and nobody has confirmed it.
+//! The device exists only while a peer is admitted, and comes up only behind its guard. State left by an earlier run is
+//! adopted unchanged, since it may be carrying frames right now, and is removed if it is not confirmed in time.
 //!
-//! The guard's task calls `nft`, which may take long, and nobody here waits for it while the router runs: the
-//! device is made with the next probe after the guard stands.
+//! The guard's task calls `nft`, which may be slow, so nothing here waits for it while the router runs: the device is
+//! created with the first probe after the guard is in place.
 //!
-//! Invariant: the bridge sends a MAC to the VXLAN only while the VXLAN knows where to.
+//! Invariant: the bridge forwards a MAC to the VXLAN only while the VXLAN has a destination for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -29,7 +28,7 @@ use crate::event::Input;
 
 /// How long the guard may take where it is waited for: before the router runs, and when it ends.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long what a run before ours left may wait to be confirmed: as long as peers go on sending to it.
+/// How long an earlier run's state may wait to be confirmed: as long as peers keep sending to it.
 const INHERITED_LIFETIME: Duration = Duration::from_secs(60);
 /// Probes read in a row, and the pause after them: containers can send frames that look like some.
 const PROBE_BATCH: usize = 16;
@@ -43,7 +42,7 @@ pub(crate) type Key = (Network, MacAddr);
 /// Where frames for a peer go.
 pub(crate) type Destination = (Ipv4Addr, u16);
 
-/// What is told of it.
+/// The fast datapath's configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct FastDatapathConfig {
     /// The UDP port of the VXLAN.
@@ -60,21 +59,21 @@ pub(crate) struct HostVxlan {
     config: FastDatapathConfig,
     netlink: Netlink,
     inputs: mpsc::Sender<Input>,
-    /// Since somebody was first let in.
+    /// Set once the first peer is admitted.
     guard: Option<Guard>,
-    /// While somebody is let in, and the guard stands.
+    /// Set while a peer is admitted and the guard is in place.
     open: Option<Open>,
     admitted: BTreeMap<PeerName, Ipv4Addr>,
     /// Where probes to the bridges of peers go.
     asked: BTreeMap<PeerName, Destination>,
-    /// MACs that go by the VXLAN, and whose they are.
+    /// The MACs routed through the VXLAN, and their peers.
     placed: BTreeMap<Key, PeerName>,
     inherited: Inherited,
     /// Why it could not be opened, and until when that is not tried again.
     failure: Option<(String, Instant)>,
 }
 
-/// What is there while somebody is let in.
+/// The resources that exist while a peer is admitted.
 struct Open {
     /// The device's link number.
     index: u32,
@@ -82,18 +81,18 @@ struct Open {
     listener: AbortHandle,
 }
 
-/// What a run before ours left.
+/// State left by an earlier run.
 #[derive(Debug, Default)]
 struct Inherited {
     hosts: BTreeSet<Ipv4Addr>,
     macs: BTreeSet<Key>,
-    /// Peers of which is known by now who carries their frames.
+    /// Peers whose datapath has been decided.
     decided: BTreeSet<PeerName>,
     until: Option<Instant>,
 }
 
 impl HostVxlan {
-    /// Takes over what is there, or clears it away if it is not wanted.
+    /// Adopts existing state, or removes it if the fast datapath is off.
     pub(crate) async fn start(
         config: FastDatapathConfig,
         netlink: Netlink,
@@ -129,12 +128,12 @@ impl HostVxlan {
         path
     }
 
-    /// It is wanted from here on, or not any more, and why not.
+    /// Enables the fast datapath, or disables it with a reason.
     pub(crate) fn set_off(&mut self, off: Option<String>) {
         self.config.off = off;
     }
 
-    /// The port, if the fast datapath can be had, else why not.
+    /// The port if the fast datapath is available, or else the reason why not.
     pub(crate) fn support(&self) -> Result<u16, String> {
         let trouble = self.guard.as_ref().and_then(Guard::trouble);
         let failure = self.failure.as_ref().map(|(why, _)| why.clone());
@@ -145,7 +144,7 @@ impl HostVxlan {
         }
     }
 
-    /// Lets a peer's host send, as soon as may be. If nobody can be let in, [`Self::support`] says why for a minute.
+    /// Admits a peer's host as soon as possible. If admission fails, [`Self::support`] gives the reason for a minute.
     pub(crate) async fn admit(&mut self, peer: PeerName, host: Ipv4Addr) {
         self.admitted.insert(peer, host);
         let hosts = self.hosts();
@@ -153,7 +152,7 @@ impl HostVxlan {
         self.open_up().await;
     }
 
-    /// Lets a peer's host send no more; with the last one the device goes.
+    /// Stops admitting a peer's host; the device is removed with the last one.
     pub(crate) async fn bar(&mut self, peer: PeerName) {
         self.admitted.remove(&peer);
         let key = (Network::DEFAULT, peer.to_mac());
@@ -163,8 +162,8 @@ impl HostVxlan {
         self.narrow().await;
     }
 
-    /// Sends a frame to a peer's bridge. If the device had to be made for that, the MACs come back that went by it before:
-    /// somebody removed it, and they are to be placed again.
+    /// Sends a frame to a peer's bridge. If the device had been removed and was recreated, returns the MACs that used
+    /// it, which must be placed again.
     pub(crate) async fn send_probe(
         &mut self,
         peer: PeerName,
@@ -179,7 +178,7 @@ impl HostVxlan {
         }
         if let Err(error) = self.try_probe(peer, to, frame).await {
             debug!(%peer, "no probe sent: {error:#}");
-            // The device is gone, or not as it was: the next probe finds it as it should be.
+            // The device is gone or was changed; the next probe restores it.
             self.open = None;
         }
         match was_open {
@@ -204,10 +203,10 @@ impl HostVxlan {
         Ok(open.sender.send(open.index, frame)?)
     }
 
-    /// Has the kernel send frames for a MAC to a peer's host, whoever else sends with that MAC if it is `pinned`.
+    /// Makes the kernel send a MAC's frames to a peer's host; if `pinned`, even when others send from that MAC.
     ///
     /// # Errors
-    /// The kernel refused; what it did with the MAC before it goes on doing.
+    /// The kernel refused; its previous entry for the MAC stays in effect.
     pub(crate) async fn place(
         &mut self,
         key: Key,
@@ -228,7 +227,7 @@ impl HostVxlan {
         Ok(())
     }
 
-    /// Has the VXLAN forget a MAC which the bridge does not send there any more.
+    /// Removes a MAC from the VXLAN once the bridge no longer forwards it there.
     pub(crate) async fn unplace(&mut self, key: Key) {
         let was = self.placed.remove(&key).is_some();
         let (network, mac) = key;
@@ -242,7 +241,7 @@ impl HostVxlan {
         }
     }
 
-    /// Whose a MAC is that goes by the VXLAN.
+    /// The peer of a MAC routed through the VXLAN.
     pub(crate) fn owner(&self, key: Key) -> Option<PeerName> {
         self.placed.get(&key).copied()
     }
@@ -253,20 +252,19 @@ impl HostVxlan {
         placed.map(|(key, _)| *key).collect()
     }
 
-    /// Whether a run before ours had the kernel carry frames for this MAC, and nobody knows yet whether it
-    /// should go on.
+    /// Whether an earlier run had the kernel forward this MAC, and its peer's datapath is still undecided.
     pub(crate) fn is_inherited(&self, key: Key, peer: PeerName) -> bool {
         self.inherited.macs.contains(&key) && !self.inherited.decided.contains(&peer)
     }
 
-    /// It is known who carries a peer's frames.
+    /// Records that a peer's datapath has been decided.
     pub(crate) fn decide(&mut self, peer: PeerName) {
         if self.inherited.until.is_some() {
             self.inherited.decided.insert(peer);
         }
     }
 
-    /// What an earlier run left and nobody confirmed goes when its time is over, and failures are forgotten.
+    /// Removes an earlier run's unconfirmed state once it expires, and clears old failures.
     pub(crate) async fn maintain(&mut self, now: Instant) {
         if self.inherited.until.is_some_and(|until| now >= until) {
             for key in self.inherited.macs.clone() {
@@ -278,7 +276,7 @@ impl HostVxlan {
         self.failure.take_if(|(_, until)| now >= *until);
     }
 
-    /// The router ends in order.
+    /// Cleans up at shutdown.
     pub(crate) async fn stop(&mut self) {
         if self.guard.is_some() {
             self.close().await;
@@ -286,7 +284,7 @@ impl HostVxlan {
         }
     }
 
-    /// The guard, who has nothing to do before its first order.
+    /// The guard, which is idle until its first command.
     fn guard(&mut self) -> &mut Guard {
         let port = self.config.port;
         self.guard.get_or_insert_with(|| Guard::start(port))
@@ -337,7 +335,7 @@ impl HostVxlan {
         let entries = vxlan::entries(&self.netlink, &name).await?;
         self.inherited.hosts = guard::admitted().await;
         if self.inherited.hosts.is_empty() {
-            // Somebody took the guard away. Whom it let in shows in where we sent frames.
+            // The guard was removed. Infer the hosts it admitted from where we sent frames.
             self.inherited.hosts = entries.iter().map(|(_, host)| *host).collect();
         }
         let macs = fdb::fdb_dump_extern(&self.netlink, &name).await?;
@@ -390,7 +388,7 @@ impl HostVxlan {
         })
     }
 
-    /// Everybody who may send.
+    /// All hosts that may send.
     fn hosts(&self) -> BTreeSet<Ipv4Addr> {
         let admitted = self.admitted.values().copied();
         admitted
@@ -398,13 +396,13 @@ impl HostVxlan {
             .collect()
     }
 
-    /// Somebody may not be let in any more.
+    /// Updates the guard after a host may have lost its admission.
     async fn narrow(&mut self) {
         let hosts = self.hosts();
         if hosts.is_empty() {
             return self.close().await;
         }
-        // If that fails, nobody is let in any more: better than somebody who should not be.
+        // On failure no host is admitted, which is safer than admitting the wrong one.
         self.guard().admit(hosts);
     }
 
@@ -428,7 +426,7 @@ impl Drop for Open {
     }
 }
 
-/// Hands what looks like a probe to the node. Those that find no room are lost; others follow.
+/// Passes likely probes to the node. They are dropped if its mailbox is full; more will follow.
 async fn listen(receiver: PacketReceiver, inputs: mpsc::Sender<Input>) {
     let mut buf = vec![0; MAX_PROBE];
     for count in 1.. {
@@ -437,7 +435,7 @@ async fn listen(receiver: PacketReceiver, inputs: mpsc::Sender<Input>) {
                 let frame = buf.get(..len).unwrap_or_default().to_vec();
                 let _ = inputs.try_send(Input::VxlanProbe(frame));
             }
-            // The bridge is gone: the next probe we send has somebody listen at the new one.
+            // The bridge is gone; the next probe we send starts a listener on the new one.
             Err(error) => return debug!(%error, "no probes can be received"),
         }
         if count % PROBE_BATCH == 0 {

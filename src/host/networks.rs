@@ -1,9 +1,8 @@
-//! The networks of this host beside the default one: a bridge and a TAP each, made when somebody first
-//! uses the network and removed when nobody does any more.
+//! This host's non-default networks. Each has a bridge and a TAP, created when the network is first used and removed
+//! when its last user leaves.
 //!
-//! Their names come from the bridge's and the network's number, such as `weft-3fa2c1` and
-//! `weft-3fa2c1t`. A note at both says whose they are, so that a link of somebody else is left alone and
-//! `weft reset` finds ours.
+//! Their names combine the default bridge's name and the network's number, such as `weft-3fa2c1` and `weft-3fa2c1t`.
+//! Both carry a note that marks them as ours, so that other links are left alone and `weft reset` finds ours.
 //!
 //! Invariant: the map of TAPs has a TAP for each network beside the default one, and no other.
 
@@ -19,9 +18,9 @@ use super::{Host, Place};
 use crate::state::Links;
 use weft_dataplane::Taps;
 
-/// What is left of the bridge's name in other bridges' names; Linux allows 15 bytes in all.
+/// Bytes of the default bridge's name kept in other bridges' names; Linux allows 15 in all.
 const MAX_PREFIX: usize = 7;
-/// Links of others that may have the names we would give.
+/// How many names to try, since other links may already have them.
 const MAX_TRIES: usize = 16;
 
 impl Host {
@@ -54,7 +53,7 @@ impl Host {
         Ok(())
     }
 
-    /// Uses a network's links no more; they are still there.
+    /// Stops using a network's links without deleting them.
     pub(crate) async fn forget(&mut self, number: Network) -> Option<Links> {
         let place = self.networks.remove(&number)?;
         let mut desired = self.upkeep.desired().await;
@@ -67,7 +66,7 @@ impl Host {
         Some(place.links)
     }
 
-    /// Removes such links as far as weft made them, whatever is plugged in there.
+    /// Deletes those of the links that weft created, whatever is attached to them.
     pub(crate) async fn unmake(&mut self, links: &Links) {
         let mut desired = self.upkeep.desired().await;
         desired.switches.remove(&links.bridge);
@@ -81,7 +80,7 @@ impl Host {
         }
     }
 
-    /// Gives each network the number it has from now on; answers those that have another one.
+    /// Assigns each network its current number; returns those whose number changed.
     pub(crate) fn renumber(
         &mut self,
         number: impl Fn(&NetworkKey) -> Option<Network>,
@@ -116,8 +115,8 @@ impl Host {
         self.networks.get(&network).map(|place| &place.links)
     }
 
-    /// Names for the links of a network that this host was not in before: of the numbers it may have, the
-    /// first by which nothing else is called.
+    /// Chooses link names for a network that is new to this host, from the first of its candidate numbers whose names
+    /// are free.
     ///
     /// # Errors
     /// All of them are taken.
@@ -144,7 +143,7 @@ impl Host {
         )
     }
 
-    /// What is written at the links of a network.
+    /// The note that marks a network's links.
     fn note(&self, key: &NetworkKey) -> String {
         format!("{}{key}", weft_net::bridge::note_of(&self.bridge))
     }

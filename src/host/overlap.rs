@@ -1,7 +1,7 @@
-//! Ranges of weft that are in the way of the host's own routes, whichever came first.
+//! Detects overlaps between weft's ranges and the host's own routes, whichever came first.
 //!
-//! A VPN, another LAN or a network of Docker's may come at any time, so the routes are looked at again and
-//! again. Where there are very many that takes a while, and is done less often.
+//! A VPN, another LAN or a Docker network may appear at any time, so the routes are checked periodically. A very large
+//! routing table takes a while to read and is checked less often.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ use weft_net::Netlink;
 use weft_net::overlap::overlapping_routes;
 use weft_net::watch_channel::send_trouble;
 
-/// Looks for such routes as long as it is there.
+/// Watches for overlapping routes until dropped.
 #[derive(Debug)]
 pub(super) struct Overlaps {
     ranges: watch::Sender<Vec<Cidr>>,
@@ -35,7 +35,7 @@ impl Overlaps {
         }
     }
 
-    /// There is one more range.
+    /// Adds a range.
     pub(super) fn add(&self, range: Cidr) {
         self.ranges.send_if_modified(|ranges| {
             let is_new = !ranges.contains(&range);
@@ -44,7 +44,7 @@ impl Overlaps {
         });
     }
 
-    /// A range is gone.
+    /// Removes a range.
     pub(super) fn remove(&self, range: Cidr) {
         self.ranges
             .send_modify(|ranges| ranges.retain(|other| *other != range));
@@ -56,7 +56,7 @@ impl Overlaps {
         ranges.iter().any(|range| range.contains(cidr.addr()))
     }
 
-    /// What is in the way of what at present.
+    /// Warnings about the current overlaps.
     pub(super) fn warnings(&self) -> Vec<String> {
         self.found.borrow().clone()
     }

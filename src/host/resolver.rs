@@ -1,4 +1,4 @@
-//! Where the containers of this host ask for names.
+//! The resolver's address on this host.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use super::Host;
 use crate::resolver::Reach;
 
 impl Host {
-    /// Clears the way for the resolver: the address is its own, and no bridge has it any more, as with versions
-    /// before. Only where weft may not make network namespaces the bridges have it still.
+    /// Reserves the address for the resolver by removing it from the bridges, where earlier versions put it. The
+    /// bridges keep it only if weft may not create network namespaces.
     pub(crate) async fn resolver_address(
         &self,
         addr: Ipv4Addr,
@@ -40,7 +40,7 @@ impl Host {
             })
     }
 
-    /// Who is to reach the resolver: containers of these pools, at every bridge.
+    /// The clients that must reach the resolver: containers in these pools, on every bridge.
     pub(crate) fn reach(&self, pools: &[Cidr]) -> Reach {
         let places = self.networks.values();
         let bridges = places.map(|place| (place.links.bridge.clone(), Arc::new(place.key.clone())));
@@ -59,8 +59,8 @@ fn ipv4(pools: &[Cidr]) -> Vec<(std::net::IpAddr, u8)> {
     pools.filter(|(first, _)| first.is_ipv4()).collect()
 }
 
-/// The resolver's MAC, known from the bridge's: containers remember it, so it must outlast the router. It is a
-/// locally administered one.
+/// The resolver's MAC, which is locally administered. It is derived from the bridge's MAC because containers cache it,
+/// so it must survive router restarts.
 fn mac(bridge: MacAddr) -> MacAddr {
     let mut bytes = bridge.to_bytes();
     bytes[0] = (bytes[0] ^ 0x40) | 0x02;

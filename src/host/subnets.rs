@@ -1,4 +1,4 @@
-//! The subnets this host is in, as the kernel lists them now and then: nobody is to wait for that list.
+//! The subnets this host is in, refreshed in the background so that no caller waits for the kernel.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use weft_net::Netlink;
 use weft_router::dialling::address_preference::subnet_of;
 use weft_wire::Cidr;
 
-/// Looks for them as long as it is there.
+/// Refreshes the subnets until dropped.
 #[derive(Debug)]
 pub(super) struct Subnets {
     found: watch::Receiver<Vec<Cidr>>,

@@ -1,4 +1,4 @@
-//! Ways out of the network.
+//! API handlers for gateways.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ async fn gateways(State(node): State<Node>) -> Answer<Json<api::Gateways>> {
     Ok(Json(api::Gateways { gateways }))
 }
 
-/// All gateways and who uses them, found out beside the node's loop.
+/// All gateways and their users, computed outside the node's loop.
 async fn infos(node: &Node) -> Answer<Vec<api::GatewayInfo>> {
     let look = |view: &GatewayView| view.gateways.iter().map(|one| info(one, view)).collect();
     node.examine(Request::Gateways, look).await
@@ -57,7 +57,7 @@ async fn apply(
     let gateway = Gateway::new(spec).map_err(refusal)?;
     node.ask(|reply| Request::ApplyGateway(gateway, reply))
         .await?;
-    // To be told how it went, and not only that it was heard.
+    // Wait, so that the caller gets the outcome and not just an acknowledgement.
     let deadline = Instant::now() + CARRY_TIMEOUT;
     loop {
         let found = find(&node, &name).await?;
@@ -74,7 +74,7 @@ async fn find(node: &Node, name: &str) -> Answer<Option<api::GatewayInfo>> {
     Ok(infos.find(|info| info.gateway.name == name))
 }
 
-/// The address asked for, that of the gateway in whose place it comes, or a fresh one.
+/// The requested address, that of the gateway being replaced, or a new one.
 async fn address_of(node: &Node, spec: &api::Gateway) -> Answer<Cidr> {
     let before = find(node, &spec.name).await?;
     let before = before.and_then(|info| info.gateway.inner);
@@ -90,7 +90,7 @@ fn refusal(error: GatewayError) -> Failure {
     Failure::bad(error)
 }
 
-/// Whoever asks is about to let the container send: by then the host that carries the gateway is to know it.
+/// The caller is about to let the container send, so the active gateway host must know of it by then.
 async fn container_routes(
     State(node): State<Node>,
     Segment(container): Segment<ContainerId>,

@@ -1,4 +1,4 @@
-//! Addresses in the network for what is no container: gateways and services.
+//! Overlay addresses for gateways and services.
 
 use weft_api::{Cidr, ContainerId, types};
 
@@ -38,7 +38,7 @@ async fn allocate(node: &Node, holder: ContainerId, is_ipv4: bool) -> Answer<Cid
     Ok(node.ask_patiently(ask).await?.cidr)
 }
 
-/// Where containers get their addresses from, of each family at most one.
+/// The default subnets for containers, at most one per family.
 pub(super) async fn default_subnets(node: &Node) -> Answer<impl Iterator<Item = Cidr> + use<>> {
     let network = node.ask(Request::Network).await?;
     let subnets = [network.default_subnet, network.default_subnet6];

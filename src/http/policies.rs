@@ -1,4 +1,4 @@
-//! Who may talk to whom.
+//! API handlers for network policies.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -49,7 +49,7 @@ async fn policies(State(node): State<Node>) -> Answer<Json<api::Policies>> {
     node.examine(Request::Policies, look).await.map(Json)
 }
 
-/// What is said of these policies.
+/// The API descriptions of these policies.
 fn infos<'a>(
     view: &PolicyView,
     policies: impl IntoIterator<Item = &'a Holding>,
@@ -87,7 +87,7 @@ async fn apply(
         );
     }
     if body.dry_run {
-        // To its end, whatever becomes of the caller.
+        // Runs to completion even if the caller disconnects.
         let tried = tokio::spawn(async move { try_out(&node, policies).await });
         return tried.await.map_err(Failure::unavailable)?.map(Json);
     }
@@ -100,7 +100,7 @@ async fn apply(
     Ok(Json(api::AppliedPolicies { policies }))
 }
 
-/// Finds out whom policies would select, by another that asks for the same labels and does nothing.
+/// Finds out what policies would select, using a no-op trial policy that asks for the same labels.
 async fn try_out(node: &Node, policies: Vec<Policy>) -> Answer<api::AppliedPolicies> {
     let Some(mut trial) = policies.first().map(|first| first.trial().to_json()) else {
         return Ok(api::AppliedPolicies { policies: vec![] });
@@ -113,7 +113,7 @@ async fn try_out(node: &Node, policies: Vec<Policy>) -> Answer<api::AppliedPolic
     let applied = node
         .ask(|reply| Request::ApplyPolicies(vec![trial], reply))
         .await;
-    // Whether rules can be in force here does not matter to it, but hosts must be told of all labels.
+    // It does not matter whether rules can be enforced here, but all labels must be requested from the hosts.
     if let Err(refused) = applied
         && refused.status == StatusCode::BAD_REQUEST
     {
@@ -132,7 +132,7 @@ async fn try_out(node: &Node, policies: Vec<Policy>) -> Answer<api::AppliedPolic
     })
 }
 
-/// What is seen once all hosts have had time to tell the labels that policies ask for.
+/// The result once all hosts have had time to publish the labels that policies ask for.
 async fn settled(
     node: &Node,
     look: impl Fn(&PolicyView) -> Vec<api::PolicyInfo> + Clone + Send + 'static,
@@ -190,7 +190,7 @@ async fn denied_traffic(State(node): State<Node>) -> Answer<Json<api::DeniedTraf
     Ok(Json(api::DeniedTraffic { flows }))
 }
 
-/// Who does not let each of these begin, wherever its ends are.
+/// What denies a connection opened by each of these packets, wherever its endpoints are.
 fn denials(view: &PolicyView, packets: &[Packet]) -> Vec<Vec<api::DeniedBy>> {
     let ends: BTreeSet<IpAddr> = packets
         .iter()

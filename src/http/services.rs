@@ -1,4 +1,4 @@
-//! Names and addresses that stand for several containers.
+//! API handlers for services.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ async fn services(State(node): State<Node>) -> Answer<Json<api::Services>> {
     Ok(Json(api::Services { services }))
 }
 
-/// All services and who serves them, found out beside the node's loop.
+/// All services and their backends, computed outside the node's loop.
 async fn infos(node: &Node) -> Answer<Vec<api::ServiceInfo>> {
     let look = |view: &ServiceView| view.services.iter().map(|one| info(one, view)).collect();
     node.examine(Request::Services, look).await
@@ -86,7 +86,7 @@ async fn apply(
     Ok(Json(found))
 }
 
-/// Those asked for, else one of each family that containers get; it keeps those it had.
+/// The requested addresses, or else one per container address family; a service keeps those it had.
 async fn addresses(node: &Node, spec: &api::Service) -> Answer<Vec<Cidr>> {
     let before = find(node, &spec.name).await?;
     let before = before.map_or_else(Vec::new, |info| info.service.addresses);
@@ -127,7 +127,7 @@ async fn client(
     }
 }
 
-/// How many containers are named that are not healthy.
+/// How many unhealthy containers are listed.
 const MAX_TOLD: usize = 4;
 /// How long it takes until all hosts know a service and have published their containers.
 const TOLD: Duration = Duration::from_millis(300);

@@ -1,6 +1,6 @@
-//! Weave Net's port for commands, as far as it can be read: programs ask there for the status and for addresses.
+//! The read-only part of Weave Net's command port, which programs query for status and addresses.
 //!
-//! Whoever can reach the port may read; nobody changes anything by it, since it knows no permissions.
+//! Anyone who can reach the port may read. It allows no changes, since it has no access control.
 
 use axum::extract::{Path, State};
 use axum::http::header;
@@ -15,7 +15,7 @@ use weft_cli::{Paint, status, weave, weave_name};
 use super::{Answer, Node, metrics};
 use crate::event::{Failure, Input, Request};
 
-/// All there is.
+/// All routes of this port.
 pub(crate) fn pages(inputs: mpsc::Sender<Input>) -> Router {
     let text = |of: fn(&Report) -> Option<String>| {
         get(move |State(node): State<Node>| async move {
@@ -66,7 +66,7 @@ async fn report(State(node): State<Node>) -> Answer<Json<Value>> {
     Ok(Json(weave::report(&report)))
 }
 
-/// A container's addresses, a blank between them.
+/// A container's addresses, separated by spaces.
 async fn addresses(State(node): State<Node>, Path(container): Path<String>) -> Answer<Response> {
     let report = node.ask(Request::Report).await?;
     let id = weave_name::holder(&container);

@@ -1,6 +1,6 @@
-//! What the API server told, on the disk: a router that starts while the server is away goes on with it.
+//! A disk cache of the API server's data, used by a router that starts while the server is down.
 //!
-//! It is a copy, so one that cannot be read is as good as none.
+//! It is only a copy, so an unreadable file counts as missing.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -33,7 +33,7 @@ struct KeptPolicy {
     manifest: Value,
 }
 
-/// What was told last; nothing if there is no file, or none that can be read.
+/// The cached view; empty if the file is missing or unreadable.
 pub(super) fn load(dir: &Path) -> View {
     let kept = private_file::load::<SavedView>(dir, FILE).unwrap_or_else(|error| {
         warn!(%error, "{} cannot be read: everything is fetched from the Kubernetes API server again", dir.join(FILE).display());
@@ -42,7 +42,7 @@ pub(super) fn load(dir: &Path) -> View {
     kept.map_or_else(View::default, View::from)
 }
 
-/// Writes a view down, whole or not at all.
+/// Saves a view atomically.
 pub(super) fn save(dir: &Path, view: &View) -> io::Result<()> {
     private_file::save(dir, FRESH, FILE, &SavedView::from(view))
 }

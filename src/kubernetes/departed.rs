@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_wire::PeerName;
 
-/// The peers out of reach whose node is not in the cluster any more, or has another peer by now: one that was installed anew.
-/// A node that is only down is still in the cluster, and its peer keeps all that it has.
+/// The unreachable peers whose node has left the cluster or was reinstalled and has a new peer. A node that is merely
+/// down is still in the cluster, and its peer keeps everything it owns.
 pub(crate) fn departed(
     places: &BTreeMap<PeerName, String>,
     is_node: impl Fn(&str) -> bool,

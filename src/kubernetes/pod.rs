@@ -18,12 +18,12 @@ const MAX_PORTS: usize = 1000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PodRef {
     pub(crate) name: Name,
-    /// What only this pod has; empty if the engine does not say.
+    /// The pod's unique id; empty if the engine does not provide it.
     pub(crate) uid: String,
 }
 
 impl PodRef {
-    /// The pod that a container is of, if its engine says so.
+    /// The pod that a container belongs to, according to its engine's labels.
     pub(crate) fn of(labels: &Labels) -> Option<Self> {
         let name = labels.get(POD_NAME_LABEL)?.clone();
         let namespace = labels.get(NAMESPACE_LABEL)?.clone();
@@ -34,12 +34,12 @@ impl PodRef {
         })
     }
 
-    /// Whether it is the pod that the API server calls so.
+    /// Whether this refers to the given pod of the API server.
     pub(crate) fn is(&self, pod: &Pod) -> bool {
         self.uid.is_empty() || pod.is(&self.uid)
     }
 
-    /// Where the API server has it.
+    /// The pod's path on the API server.
     pub(crate) fn path(&self) -> Result<String, &'static str> {
         let fits = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, b'-' | b'.');
         let is_name = |text: &String| !text.starts_with('.') && text.bytes().all(fits);
@@ -57,8 +57,8 @@ impl fmt::Display for PodRef {
     }
 }
 
-/// The labels by which policies select a pod: its own, and those that say what else policies ask for. A pod cannot have those
-/// otherwise than they are.
+/// The labels by which policies select a pod: its own, and synthetic ones for the other properties that policies match.
+/// A pod cannot forge the synthetic ones.
 pub(crate) fn labels(pod: &Pod) -> Labels {
     let metadata = &pod.metadata;
     let ours = [

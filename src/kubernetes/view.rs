@@ -1,6 +1,6 @@
-//! What the API server told: the objects as weft sees them, and whether news of them come.
+//! The API server's objects as weft sees them, and whether updates are arriving.
 //!
-//! A view is cheap to copy, and what has not changed is the very same in two of them.
+//! A view is cheap to clone, and clones share the parts that have not changed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use super::pod::{self, Name, PodRef};
 
 type Map<T> = Arc<BTreeMap<Name, T>>;
 
-/// All that is known.
+/// All mirrored state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
     /// Where each node is reached by the others.
@@ -87,7 +87,7 @@ pub(super) trait Mirrored: Object {
 }
 
 impl View {
-    /// Takes an update over; whether anything is otherwise now.
+    /// Applies an update; returns whether anything changed.
     pub(super) fn apply<T: Mirrored>(&mut self, update: Update<T>, now: Instant) -> bool {
         let sync_state = &mut self.sync_states[T::KIND as usize];
         let pair = |object: T| {
@@ -128,17 +128,17 @@ impl View {
         }
     }
 
-    /// Since when no news come of a kind, and why.
+    /// Since when updates of a kind have been failing, and why.
     pub(crate) fn fault(&self, kind: Kind) -> Option<&(Instant, String)> {
         self.sync_states[kind as usize].fault.as_ref()
     }
 
-    /// Whether what is known of a kind is how it is now.
+    /// Whether the objects of a kind are up to date.
     pub(crate) fn is_current(&self, kind: Kind) -> bool {
         self.sync_states[kind as usize].is_listed && self.fault(kind).is_none()
     }
 
-    /// Whether it is known which policies there are: as they are now or, while the server does not say, as they were.
+    /// Whether the policies are known: the current ones or, while the server is unavailable, the last known ones.
     pub(super) fn has_policies(&self) -> bool {
         let is_known = |kind: Kind| {
             let is_listed = self.sync_states[kind as usize].is_listed;
@@ -147,7 +147,7 @@ impl View {
         is_known(Kind::Policies) && is_known(Kind::Namespaces)
     }
 
-    /// Whether all that is kept was told, now or to the last run: the next one would take what is missing for nothing at all.
+    /// Whether every cached kind was received in this run or the last; the next would treat a missing one as empty.
     pub(super) fn is_whole(&self) -> bool {
         let kept = [Kind::Nodes, Kind::Namespaces, Kind::Policies];
         self.is_resumed
@@ -189,14 +189,14 @@ impl View {
         self.nodes.contains_key(&name)
     }
 
-    /// What no other cluster has: a name for this one.
+    /// A unique identifier for this cluster.
     pub(crate) fn cluster(&self) -> Option<&str> {
         let system = (String::new(), "kube-system".to_owned());
         let system = self.namespaces.get(&system)?;
         Some(system.uid.as_str()).filter(|uid| !uid.is_empty())
     }
 
-    /// Why news are missing, in words that name each reason once.
+    /// Messages about failing updates, one per reason.
     pub(crate) fn faults(&self, now: Instant) -> Vec<String> {
         let mut reasons: BTreeMap<&str, (Vec<&str>, u64)> = BTreeMap::new();
         for kind in Kind::ALL {
@@ -212,7 +212,7 @@ impl View {
         reasons.into_iter().map(words).collect()
     }
 
-    /// Each kind, and whether news of it come.
+    /// Each kind, and whether its updates are arriving.
     pub(crate) fn watches(&self) -> impl Iterator<Item = (&'static str, bool)> {
         Kind::ALL
             .into_iter()
@@ -283,8 +283,8 @@ impl Mirrored for NetworkPolicy {
 }
 
 impl PolicyInfo {
-    /// Reads a policy. One that is not understood lets nothing through. None if its name is no name, which the server allows
-    /// for none.
+    /// Parses a policy. One that is not understood denies all traffic. `None` if its name is invalid, which the server
+    /// never allows.
     pub(super) fn new((namespace, name): Name, spec: Value, since: u64) -> Option<Self> {
         let id = PolicyId::new(&namespace, &name).ok()?;
         let metadata = json!({ "namespace": namespace, "name": name });
@@ -313,7 +313,7 @@ fn unix_seconds(text: &str) -> Option<u64> {
     if !(1970..10_000).contains(&year) || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
         return None;
     }
-    // Years that begin in March end with the day that may be missing.
+    // Years counted from March end with the leap day.
     let (year, month) = if month < 3 {
         (year - 1, month + 9)
     } else {

@@ -1,4 +1,4 @@
-//! The router's log file, which stays short: what is older goes to `weft.log.1` in its place.
+//! The router's log file, which is kept short by rotating it to `weft.log.1`.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use super::format::stderr;
 
-/// Bytes after which the file begins anew.
+/// The size in bytes above which the file is rotated.
 const MOST: u64 = 1 << 20;
 
-/// Standard error, and the log file if that is what it is: `weft launch` makes it so, and whoever runs the router in
-/// the foreground may not.
+/// Standard error, and the log file if standard error points to it. `weft launch` arranges that; a foreground run may
+/// not.
 pub(super) struct Output {
     file: Option<(File, PathBuf)>,
 }
@@ -34,7 +34,7 @@ fn own(path: &Path) -> Option<File> {
 impl Write for Output {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some((file, path)) = &self.file {
-            // One that cannot be shortened, on a full disk perhaps, is written to all the same.
+            // Keep writing even if rotation fails, for example on a full disk.
             let _ = shorten(file, path);
         }
         io::stderr().write(bytes)
@@ -45,10 +45,10 @@ impl Write for Output {
     }
 }
 
-/// Begins a log file anew if it is long. Whoever has it open for appending goes on in it.
+/// Rotates a log file if it is too long. Processes that have it open for appending keep writing to it.
 ///
 /// # Errors
-/// What is in it cannot be kept: it stays as it is.
+/// The contents cannot be copied; the file is left unchanged.
 pub(crate) fn shorten(file: &File, path: &Path) -> io::Result<()> {
     if file.metadata()?.len() > MOST {
         fs::copy(path, path.with_extension("log.1"))?;
@@ -57,7 +57,7 @@ pub(crate) fn shorten(file: &File, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes sure that a log file takes what a router says before it ends: on a full disk nobody would hear why.
+/// Checks that a log file has room for the router's exit reason, which would be lost on a full disk.
 pub(crate) fn try_out(mut file: &File) -> io::Result<()> {
     let len = file.metadata()?.len();
     let written = file.write_all(&[b'\n'; LAST_WORDS]);

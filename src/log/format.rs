@@ -27,7 +27,7 @@ impl Format {
         journal: false,
     };
 
-    /// What fits where standard error leads.
+    /// The format that suits the destination of standard error.
     pub(super) fn of_stderr(json: bool) -> Self {
         let journal = stderr().is_ok_and(|(_, metadata)| is_journal(&metadata));
         Self { json, journal }
@@ -71,8 +71,7 @@ pub(crate) fn stderr() -> io::Result<(File, Metadata)> {
     file.metadata().map(|metadata| (file, metadata))
 }
 
-/// Whether what is written to a file goes to systemd's journal. Whoever is started from a service inherits the variable,
-/// and may write elsewhere.
+/// Whether a file is systemd's journal stream. Children of a service inherit the variable but may write elsewhere.
 pub(crate) fn is_journal(file: &Metadata) -> bool {
     let number = format!("{}:{}", file.dev(), file.ino());
     env::var("JOURNAL_STREAM").is_ok_and(|journal| journal == number)
@@ -87,7 +86,7 @@ fn cut(text: &[u8]) -> String {
 
 /// A JSON line whose long texts are cut.
 fn cut_fields(line: &[u8]) -> Vec<u8> {
-    // What is none was not written by us, and may be left out.
+    // Anything that does not parse was not written by us and may be dropped.
     let fields = serde_json::from_slice::<Map<String, Value>>(line);
     let mut fields = fields.unwrap_or_default();
     for field in fields.values_mut() {

@@ -1,4 +1,4 @@
-//! Logging as a whole: its level and its format, from the start of the process on, and how the level is changed while it runs.
+//! Logging setup: the level and format at startup, and level changes at run time.
 
 use std::env;
 use std::io::{self, IsTerminal};
@@ -20,7 +20,7 @@ static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 /// The variable by which processes that we start learn the format; `launch` reads it, too.
 const FORMAT_VARIABLE: &str = "WEFT_LOG_FORMAT";
 
-/// Has lines of this level and above written by `writer`, from here on.
+/// Sends lines of this level and above to `writer` from now on.
 pub(crate) fn begin<W>(level: Wanted, format: LogFormat, writer: W)
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
@@ -44,14 +44,14 @@ where
     }
 }
 
-/// The same for a process that a router has started, which writes to where that does.
+/// The same for a child of the router, which logs to the same destination.
 pub(crate) fn begin_on_stderr(level: Wanted) {
     let format = env::var(FORMAT_VARIABLE).ok();
     let format = format.and_then(|format| LogFormat::from_str(&format, true).ok());
     begin(level, format.unwrap_or(LogFormat::Text), io::stderr);
 }
 
-/// Has a process that we start log in our format.
+/// Makes a child process log in our format.
 pub(crate) fn pass_format_on(command: &mut Command) {
     if FORMAT.get() == Some(&LogFormat::Json) {
         command.env(FORMAT_VARIABLE, "json");

@@ -1,4 +1,4 @@
-//! The metrics under Weave Net's names, for dashboards that were made for it: where the router was launched as `weave`.
+//! The metrics under Weave Net's names, for existing dashboards, when the router was launched as `weave`.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! The interfaces of our own containers: what whoever attaches them tells us of their MACs and addresses.
+//! The interfaces of local containers: the MACs and addresses registered when they are attached.
 //!
-//! A binding is there before the first frame, so that other peers know where the container is when it
-//! begins to speak. It is in the state file, because whoever told us will not do so again after a restart.
-//! Nobody may tell us that a container is gone; its port is gone then too, which is looked for.
+//! A binding exists before the first frame, so that other peers already know where the container is when it starts
+//! sending. It is in the state file, because it is not registered again after a restart. A container's removal may go
+//! unreported, so we watch for its port to disappear.
 //!
 //! Invariant: each binding in the state, and the host's own interface while it is exposed, is registered in the
 //! MAC table, the table of addresses and what we publish, and nothing else is.
@@ -28,10 +28,10 @@ use crate::state::{BindingState, ExposedState, State};
 /// How long after its registration an interface may still be missing: containers are registered
 /// before their interface is made.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest name of a link (`IFNAMSIZ` with its end).
+/// The longest link name (`IFNAMSIZ` includes the terminator).
 const MAX_IFNAME: usize = 15;
 
-/// What was registered before a restart, as far as it is there still; the rest is dropped from the state.
+/// The bindings from before a restart that still exist; the rest are dropped from the state.
 pub(crate) fn registered(
     config: &Config,
     networks: &Networks,
@@ -48,7 +48,7 @@ pub(crate) fn registered(
 }
 
 impl Node {
-    /// A container has, or is about to have, an interface.
+    /// Registers an interface that a container has or is about to get.
     pub(super) fn bind(&mut self, body: api::Bind) -> Result<(), Failure> {
         check(&body)?;
         let binding = BindingState {
@@ -72,12 +72,12 @@ impl Node {
         self.set_bindings(bindings)
     }
 
-    /// A container has no interface any more.
+    /// Removes a container's bindings.
     pub(super) fn unbind(&mut self, container: &ContainerId) {
         self.keep_bindings(|binding| binding.container != container.as_str());
     }
 
-    /// A container has no such address any more; with the last one, its interface goes.
+    /// Removes an address from a container's binding, and the binding with its last address.
     pub(super) fn unbind_address(&mut self, container: &ContainerId, addr: IpAddr) {
         self.keep_bindings(|binding| {
             let has = binding.container == container.as_str() && binding.addresses.contains(&addr);
@@ -100,7 +100,7 @@ impl Node {
             .collect()
     }
 
-    /// Registers all bindings whose networks have other numbers than when they had these keys.
+    /// Re-registers the bindings whose networks were renumbered since they had these keys.
     pub(super) fn renumber_bindings(&mut self, before: Vec<Option<Key>>) {
         let bindings = self.persisted.state.bindings.clone();
         for (binding, before) in bindings.iter().zip(before) {
@@ -122,14 +122,14 @@ impl Node {
         }
     }
 
-    /// Takes in which ports came and went since the last call, so that it is known within a second who ended.
+    /// Processes ports added or removed since the last call, so that a container's exit is noticed within a second.
     pub(super) fn follow_ports(&mut self, now: Instant) {
         if let Some(ports) = self.ports.news() {
             self.keep_bindings_at(&ports, now);
         }
     }
 
-    /// Bindings whose port is not there are of containers that are gone, or not yet made.
+    /// A binding whose port is missing belongs to a container that is gone or not yet created.
     fn keep_bindings_at(&mut self, ports: &Ports, now: Instant) {
         let bindings = self.persisted.state.bindings.iter();
         let made = bindings.filter(|binding| ports.seen.contains(&binding.port));
@@ -183,8 +183,8 @@ impl Node {
         Ok(rules)
     }
 
-    /// The host's own interface is the bridge, while it is exposed or may carry a gateway. Who asks for a gateway's address is
-    /// answered by the host that has it, and not by what was registered: that would be late when it moves.
+    /// Registers the bridge as the host's own interface while the host is exposed or may carry a gateway. Requests for
+    /// a gateway's address are answered by the host that has it, since a registration would lag when it moves.
     pub(super) fn bind_host(&mut self) {
         self.containers.note_change();
         let key = (Network::DEFAULT, self.config.name.to_mac());
@@ -199,7 +199,7 @@ impl Node {
         }
     }
 
-    /// Drops the bindings that are not to be kept; those that are may be changed.
+    /// Drops the bindings that `keep` rejects; it may modify the others.
     fn keep_bindings(&mut self, keep: impl FnMut(&mut BindingState) -> bool) {
         let mut bindings = self.persisted.state.bindings.clone();
         bindings.retain_mut(keep);
@@ -209,8 +209,8 @@ impl Node {
         }
     }
 
-    /// Has all that is registered for containers follow this list. Policies hold for an interface whose MAC there is no room
-    /// for, too.
+    /// Updates all container registrations to match this list. Policies apply to an interface even if there is no room
+    /// for its MAC.
     fn set_bindings(&mut self, bindings: Vec<BindingState>) -> Result<(), Failure> {
         let old = self.persisted.state.bindings.clone();
         if bindings == old {
@@ -282,7 +282,7 @@ fn check(body: &api::Bind) -> Result<(), Failure> {
     Ok(())
 }
 
-/// As many of the host's addresses as others are told of.
+/// The host's addresses, up to the number that can be published.
 fn exposed(state: &State) -> Vec<IpAddr> {
     let addresses = state.exposed_addresses();
     addresses.take(api::Bind::MAX_ADDRESSES).collect()

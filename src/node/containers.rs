@@ -1,6 +1,6 @@
-//! The containers of all hosts, as far as others have to know them: by labels and addresses.
+//! The containers of all hosts, with the labels and addresses that other hosts need.
 //!
-//! Only labels that something selects by are published, so that without policies and their like none are.
+//! Only labels used by some selector are published, so none are without policies or similar objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -20,7 +20,7 @@ use crate::state::State;
 #[derive(Debug)]
 pub(crate) struct Containers {
     pub(super) labels: KnownLabels,
-    /// What others say of their containers.
+    /// The containers that other peers publish.
     others: BTreeMap<(PeerName, String), ContainerEntry>,
     published: Published,
     /// Whatever rests on containers or shared objects has to be updated.
@@ -28,13 +28,13 @@ pub(crate) struct Containers {
 }
 
 impl Containers {
-    /// Those of the last run.
+    /// Restores the state of the last run.
     pub(crate) fn at_start(state: &State) -> Self {
         Self {
             labels: KnownLabels::at_start(state, Instant::now()),
             others: BTreeMap::new(),
             published: Published::default(),
-            // Rules may be there whose reasons went while no router ran.
+            // Rules may be left over for things that disappeared while no router ran.
             has_changed: true,
         }
     }
@@ -53,7 +53,7 @@ impl Containers {
 }
 
 impl Node {
-    /// Containers of this host whose labels their engine has yet to tell.
+    /// Local containers whose engine has not reported their labels yet.
     pub(super) fn unlabelled(&self) -> Vec<String> {
         let bindings = self.persisted.state.bindings.iter();
         let unlabelled =
@@ -63,7 +63,7 @@ impl Node {
             .collect()
     }
 
-    /// Takes what is new of the labels of a container of this host; what an operator had given it before comes back.
+    /// Updates the labels of a local container; returns its previous operator labels.
     pub(super) fn set_labels(&mut self, container: &ContainerId, told: SetLabels) -> FormerLabels {
         let operator = self.containers.labels.of_operator(container.as_str());
         if self.containers.labels.set(container, told, Instant::now()) {
@@ -87,7 +87,7 @@ impl Node {
         !self.peer.ipam.lookup(&id).is_empty()
     }
 
-    /// Another peer tells of a container.
+    /// Handles another peer's entry for a container.
     pub(super) fn on_container(
         &mut self,
         peer: PeerName,
@@ -106,7 +106,7 @@ impl Node {
         self.containers_of(|_| true)
     }
 
-    /// Those of this host and of such others.
+    /// The containers of this host and of the peers that `counts` accepts.
     pub(super) fn containers_of(&self, counts: impl Fn(PeerName) -> bool) -> Vec<Container> {
         let own = self
             .persisted
@@ -139,7 +139,7 @@ impl Node {
         has_changed
     }
 
-    /// Tells all peers of this host's containers what somebody selects by; nothing where nobody does.
+    /// Publishes the data about local containers that selectors need; nothing if there are no selectors.
     pub(super) fn publish_containers(&mut self, now: Instant) {
         let mut keys = weft_policy::label_keys(self.policies.all().map(AsRef::as_ref));
         keys.extend(self.gateways.label_keys());
@@ -154,7 +154,7 @@ impl Node {
             .replace(entries, &mut self.peer, now);
     }
 
-    /// What others are told of this host's containers.
+    /// The gossip entries for local containers.
     fn own_containers(&self, keys: &BTreeSet<&str>) -> BTreeMap<String, ContainerEntry> {
         let mut containers: BTreeMap<String, ContainerEntry> = BTreeMap::new();
         for binding in &self.persisted.state.bindings {

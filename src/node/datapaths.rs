@@ -1,8 +1,8 @@
-//! The node's part of the fast datapath: what the router machine decides of a peer becomes entries of the
-//! kernel for each MAC of that peer.
+//! The node's part of the fast datapath: turns the router's decision about a peer into kernel entries for each of that
+//! peer's MACs.
 //!
-//! Invariant: the kernel carries frames for the MACs of exactly those peers of whom the router said so
-//! last, or will as soon as there is time for it; only a peer that is held, its router being dead, keeps the MACs it had.
+//! Invariant: the kernel forwards frames for the MACs of exactly the peers that the router last chose, or will as soon
+//! as there is time. The exception is a peer that is held because its router is dead: it keeps the MACs it had.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -36,7 +36,7 @@ impl Datapaths {
 }
 
 impl Node {
-    /// What the router wants of the fast datapath to a peer.
+    /// Handles the router's fast-datapath event for a peer.
     pub(super) async fn on_datapath(&mut self, peer: PeerName, event: FastDatapathEvent) {
         match event {
             FastDatapathEvent::Admit(addr) => self.datapaths.vxlan.admit(peer, addr).await,
@@ -52,8 +52,8 @@ impl Node {
         }
     }
 
-    /// Tells the router whether there can be a fast datapath. It is asked often, since the guard does its work
-    /// while the router does others.
+    /// Tells the router whether the fast datapath is available. Called often, since the guard works concurrently with
+    /// the router.
     pub(super) fn review_fast_datapath(&mut self) {
         self.stir();
         let support = self.datapaths.vxlan.support();
@@ -75,8 +75,8 @@ impl Node {
         }
     }
 
-    /// A MAC is at a peer, or not any more: has the kernel carry its frames if it does so for that peer.
-    /// Returns whether nothing is left to be done.
+    /// Updates the kernel's entry for a MAC that appeared at or left a peer on the fast datapath. Returns whether
+    /// nothing is left to do.
     pub(super) async fn place_by_kernel(
         &mut self,
         network: Network,
@@ -89,7 +89,7 @@ impl Node {
                 let pinned = self.peer.macs().table().is_registered(network, mac);
                 match self.datapaths.vxlan.place(key, peer, to, pinned).await {
                     Ok(()) => return true,
-                    Err(error) => debug!(%peer, %mac, "the kernel does not carry it: {error:#}"),
+                    Err(error) => debug!(%peer, %mac, "cannot forward this MAC in the kernel: {error:#}"),
                 }
             } else if self.datapaths.vxlan.is_inherited(key, peer) {
                 return true;
@@ -104,7 +104,7 @@ impl Node {
         self.datapaths.vxlan.owner(key).is_some_and(held)
     }
 
-    /// Somebody else carries a peer's frames, or it is confirmed who does.
+    /// Handles a change or confirmation of a peer's datapath.
     fn on_datapath_change(&mut self, peer: PeerName, datapath: Datapath, why: &str) {
         let before = self.datapaths.kernel.contains_key(&peer);
         match datapath {

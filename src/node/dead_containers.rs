@@ -1,7 +1,7 @@
-//! Containers that people attached by a process or a network namespace: nobody tells us of their end.
+//! Cleans up after containers attached by process or network namespace, whose exit is never reported.
 //!
-//! What a process held is free once the process and its interface are gone, since no other gets its id. A namespace that is
-//! made anew under the same path is the same container, so it keeps its addresses, and its names until then lead nowhere.
+//! A process's resources are freed once it and its interface are gone, since its id is not reused. A namespace
+//! recreated at the same path is the same container, so it keeps its addresses; until then its names lead nowhere.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -14,8 +14,8 @@ use super::Node;
 use crate::convert;
 
 impl Node {
-    /// Frees what ended containers held. A process is looked for twice, as somebody may just be attaching it from where we do
-    /// not see it.
+    /// Frees the resources of exited containers. A process is checked twice, as it may be being attached from somewhere
+    /// we cannot see it.
     pub(super) async fn review_ended(&mut self) {
         let mut suspects = BTreeSet::new();
         for container in self.unbound() {

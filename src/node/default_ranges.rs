@@ -1,4 +1,4 @@
-//! Warnings of peers whose containers get addresses of another range than ours.
+//! Warnings about peers whose containers get addresses from a different range than ours.
 //!
 //! Such peers connect, since ranges that are apart do no harm to each other. Their containers have no route to ours,
 //! though, which looks like a fault of the network.
@@ -43,7 +43,7 @@ pub(super) fn warnings<'a>(
 
 /// Our default range of the family of `theirs`, if we have one and none of our ranges touches `theirs`.
 ///
-/// Who names the other's range too knows of it, and ranges that overlap without being the same have a warning of their own.
+/// An operator who lists the other range too knows about it, and partly overlapping ranges have their own warning.
 fn default_apart_from(ours: &[Cidr], theirs: Cidr) -> Option<Cidr> {
     let own = ours.iter().find(|own| own.is_ipv6() == theirs.is_ipv6())?;
     (!ours.iter().any(|own| own.overlaps(theirs))).then_some(*own)

@@ -1,8 +1,8 @@
 //! Replies, and messages to peers about addresses, that wait until a change is on the disk.
 //!
-//! Each waits for the number of the last change it may tell of, and goes when that is on the disk. Messages
-//! keep their order. While the disk refuses, who asked for an address goes on waiting, as when there is none;
-//! who gives something back is not held up; everybody else hears why after [`DISK_TIMEOUT`].
+//! Each waits for the number of the last change it may reveal, and is released when that change is on disk. Messages
+//! keep their order. While writes fail, address requests keep waiting, as when no address is free; releases are not
+//! delayed; all other requests fail with the reason after [`DISK_TIMEOUT`].
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -12,15 +12,15 @@ use weft_wire::PeerName;
 
 use crate::event::{Failure, Reply};
 
-/// How long a request may wait for a disk that refuses; callers give up after ten seconds.
+/// How long a request may wait while writes fail; callers give up after ten seconds.
 pub(super) const DISK_TIMEOUT: Duration = Duration::from_secs(4);
-/// Bytes of messages that may wait; what is beyond is lost, as on a connection, and asked for again.
+/// Bytes of messages that may wait; the excess is dropped, as on a connection, and requested again.
 const MAX_BYTES: usize = 16 << 20;
 
-/// One answer on its way: it is told what became of the change.
+/// A pending reply, called with the outcome of the write.
 type Answer = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 
-/// What may go now.
+/// A message or reply that may be sent now.
 pub(super) enum Due {
     Message { to: PeerName, bytes: Vec<u8> },
     Answer(Answer, Result<(), Failure>),
@@ -64,7 +64,7 @@ impl DiskWaits {
         self.wait(timeout, None, answer);
     }
 
-    /// The same with an address for a container, which is waited for as long as the caller likes.
+    /// The same for a container's address, which waits as long as the caller does.
     pub(super) fn address(&mut self, container: ContainerId, answer: Answer) {
         self.wait(Duration::MAX, Some(container), answer);
     }
@@ -79,12 +79,12 @@ impl DiskWaits {
         });
     }
 
-    /// The containers that would have an address if the disk took it.
+    /// The containers whose addresses are waiting for the disk.
     pub(super) fn containers(&self) -> impl Iterator<Item = &ContainerId> {
         self.answers.iter().filter_map(|w| w.container.as_ref())
     }
 
-    /// A connection is gone, and with it what was to go over it.
+    /// Drops the messages for a peer whose connection is gone.
     pub(super) fn forget(&mut self, peer: PeerName) {
         self.messages.retain(|(_, to, _)| *to != peer);
         self.bytes = self.messages.iter().map(|(_, _, bytes)| bytes.len()).sum();
@@ -98,7 +98,7 @@ impl DiskWaits {
         }
     }
 
-    /// What may go, now that changes up to `kept` are on the disk, and what is to be refused.
+    /// The next item to release now that changes up to `kept` are on disk, or to refuse.
     pub(super) fn due(&mut self, kept: u64, refusal: Option<&Failure>) -> Option<Due> {
         let is_kept = |(change, _, _): &(u64, PeerName, Vec<u8>)| *change <= kept;
         if self.messages.front().is_some_and(is_kept)
@@ -130,7 +130,7 @@ pub(super) fn after<T: Send + 'static>(reply: Reply<T>, granted: T) -> Answer {
     })
 }
 
-/// The same for what gives something back: that is done here, whatever the disk says.
+/// The same for a release, which succeeds whatever the outcome of the write.
 pub(super) fn after_return<T: Send + 'static>(reply: Reply<T>, given_back: T) -> Answer {
     Box::new(move |_| {
         let _ = reply.send(Ok(given_back));

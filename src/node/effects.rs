@@ -1,4 +1,4 @@
-//! Carries out what the peer wants of this host: sockets, disk, bridges, data plane.
+//! Carries out the peer's effects on this host: sockets, disk, bridges, data plane.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -84,7 +84,7 @@ impl Node {
             }
             Effect::Trouble(trouble @ Trouble::MacTableFull) => self.host.warn(trouble.to_string()),
             Effect::Trouble(trouble) => warn!("{:#}", anyhow::Error::from(trouble)),
-            // The peer itself knows what to do with all others.
+            // The peer handles all other entries itself.
             Effect::Published(..) | Effect::Withdrawn(..) => {}
         }
     }
@@ -229,7 +229,7 @@ impl Node {
         self.data.install(key.receiver, receiver);
     }
 
-    /// What goes on on a connection, whatever keys it has.
+    /// The activity of a connection, shared across its keys.
     fn activity(&mut self, conn: ConnId) -> Arc<Activity> {
         self.mesh.activity.entry(conn).or_default().clone()
     }
@@ -241,7 +241,7 @@ impl Node {
                     .save_pool(saved.pool.to_string(), Some(saved));
                 self.review_fast_datapath();
             }
-            // What is not on the disk yet is not said to anybody.
+            // Nothing is sent before it is on disk.
             IpamEvent::Answer { id, result } => self.answer(id, result),
             IpamEvent::Send { to, bytes } => self.send_kept(to, bytes),
             IpamEvent::Joined(pool) => {

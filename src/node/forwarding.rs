@@ -1,4 +1,4 @@
-//! Puts together what the data plane forwards by, from what the machines know.
+//! Builds the data plane's forwarding snapshot from the state machines.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -57,7 +57,7 @@ impl Node {
         });
     }
 
-    /// Where we are connected with some peers only, it matters to whom frames are sent.
+    /// In a sparse mesh, tracks which peers frames are sent to.
     fn watch_demand(&mut self) {
         let watched = &mut self.mesh.demand;
         if !self.peer.router.is_sparse() {
@@ -70,7 +70,7 @@ impl Node {
         }
     }
 
-    /// Whose addresses questions are answered for.
+    /// The bindings for which we send proxy replies.
     fn answerable(&self) -> BindingView {
         if self.config.mesh.arp_answers {
             self.peer.macs().bindings().view()
@@ -79,7 +79,7 @@ impl Node {
         }
     }
 
-    /// Addresses our containers must not speak from, because rings met and others hold them.
+    /// Addresses that our containers must not send from, because others hold them after two rings met.
     pub(super) fn conflicts(&self) -> Vec<IpAddr> {
         let conflicts = self.peer.ipam.iter().flat_map(Allocator::conflicts);
         let mut addresses: Vec<_> = conflicts.map(|conflict| conflict.addr.into()).collect();

@@ -1,11 +1,11 @@
-//! Ways out of the network, as far as they concern this host: whether it carries them, and who of its containers uses them.
+//! Gateways as they concern this host: whether it carries them, and which of its containers use them.
 //!
 //! ```text
 //!   every half second   what the host and other peers say ──▶ Candidacy ──▶ addresses, and word to other peers
 //!   on a change         objects and containers ──▶ rules, and routes in containers
 //! ```
 //!
-//! Rules are there before the host carries a gateway and stay when it steps back, so that no packet leaves without them.
+//! Rules are installed before the host carries a gateway and stay when it steps down, so no packet bypasses them.
 
 mod view;
 
@@ -42,7 +42,7 @@ const ANNOUNCE_TIME: Duration = Duration::from_secs(6);
 #[derive(Debug)]
 pub(crate) struct Gateways {
     pub(super) shared: SharedObjects<Gateway>,
-    /// Of those that this host may carry.
+    /// The state of the gateways that this host may carry.
     local_gateways: BTreeMap<String, LocalGateway>,
     /// What other peers say of those that they may carry.
     others: BTreeMap<(String, PeerName), CarrierEntry>,
@@ -61,21 +61,21 @@ struct LocalGateway {
     candidacy: Candidacy,
     /// Whether it was checked that this host can carry it.
     is_known: bool,
-    /// Its way out is up, whatever becomes of the rules.
+    /// Its uplink is up, regardless of the rules.
     has_way: bool,
     trouble: Option<String>,
     /// It has the gateway's addresses: from when its rules are in force.
     is_active: bool,
     /// When it began or ceased to carry it, Unix seconds.
     since: u64,
-    /// Until when neighbours are told.
+    /// Until when announcements are sent to neighbours.
     announced_until: Option<Instant>,
     /// When each of the others began or ceased to carry it.
     heard: BTreeMap<Rank, u64>,
 }
 
 impl Gateways {
-    /// Those of the last run. To be called on a tokio runtime.
+    /// Restores the gateways of the last run. Call on a tokio runtime.
     pub(crate) fn at_start(state: &State, netlink: &Netlink, bridge: &str) -> Self {
         Self {
             shared: SharedObjects::at_start(&state.gateways),
@@ -116,7 +116,7 @@ impl Gateways {
         !self.local_gateways.is_empty()
     }
 
-    /// Those that this host could carry by its way out, and needs rules for.
+    /// The gateways whose uplink is up on this host, and which therefore need rules.
     fn ruled_for(&self) -> BTreeSet<String> {
         let able =
             { self.local_gateways.iter() }.filter(|(_, local_gateway)| local_gateway.has_way);
@@ -163,7 +163,7 @@ impl LocalGateway {
         carries
     }
 
-    /// What others are told of it.
+    /// The gossip entry for this state.
     fn entry(&self, now: Instant) -> Option<CarrierEntry> {
         self.is_known.then(|| CarrierEntry {
             ready: self.candidacy.is_ready(now),
@@ -191,7 +191,7 @@ impl LocalGateway {
 }
 
 impl Node {
-    /// Finds out whether this host carries gateways, and does what follows. To be called twice a second.
+    /// Decides which gateways this host carries, and acts on that. Call twice a second.
     pub(super) fn review_gateways(&mut self, now: Instant) {
         let gateways = self.gateways.all();
         if gateways.is_empty() && self.gateways.local_gateways.is_empty() {
@@ -254,7 +254,7 @@ impl Node {
         Some(local_gateway)
     }
 
-    /// Has those asked often whether they are there that carry gateways, so that their end is noticed within seconds.
+    /// Probes the peers that carry gateways frequently, so that their failure is noticed within seconds.
     fn watch_carriers(&mut self, now: Instant) {
         let others = self.gateways.others.iter();
         let carriers: BTreeSet<PeerName> = others
@@ -302,7 +302,7 @@ impl Node {
         info.map_or_else(String::new, |info| info.nickname.to_string())
     }
 
-    /// Has rules and containers' routes follow objects, labels and addresses.
+    /// Updates rules and container routes to match objects, labels and addresses.
     pub(super) fn follow_gateways(&mut self) {
         let gateways = self.gateways.all();
         if gateways.is_empty() && self.gateways.shared.revisions().next().is_none() {
@@ -401,8 +401,8 @@ impl Node {
     }
 }
 
-/// Where a container with these labels and addresses gets by way of gateways; of two that lead to one subnet, the first
-/// by name counts.
+/// The gateway routes for a container with these labels and addresses; of two gateways to one subnet, the first by name
+/// wins.
 fn routes(
     gateways: &[Arc<Gateway>],
     labels: Option<&Labels>,

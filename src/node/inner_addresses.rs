@@ -1,7 +1,7 @@
-//! The addresses that gateways and services have in the network: held by whoever owns the part of the address range that they
-//! are in, so that no container gets one.
+//! The overlay addresses of gateways and services. The peer that owns their part of the address range holds them, so
+//! that no container gets one.
 //!
-//! The host that made them may be gone for good, and others may own their addresses since.
+//! The host that created them may be gone for good, and other peers may own their addresses by now.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -15,19 +15,18 @@ use super::Node;
 /// An address, and the id that it is held under.
 pub(super) type InnerAddress = (String, Addr);
 
-/// What a gateway's address is filed under.
+/// The id that holds a gateway's address.
 pub(crate) fn gateway_holder(name: &str) -> Result<ContainerId, ContainerIdError> {
     ContainerId::new(format!("{GATEWAY}{name}"))
 }
 
-/// What a service's addresses are filed under.
+/// The id that holds a service's addresses.
 pub(crate) fn service_holder(name: &str) -> Result<ContainerId, ContainerIdError> {
     ContainerId::new(format!("{SERVICE}{name}"))
 }
 
 impl Node {
-    /// Holds the addresses of gateways and services that are in this host's part of the range, and gives back those of what is
-    /// gone.
+    /// Claims the addresses of gateways and services in this host's part of the range, and frees those of removed ones.
     pub(super) fn hold_inner_addresses(&mut self, now: Instant) {
         let wanted = self.inner_addresses();
         self.give_orphans_back(&wanted, now);
@@ -45,7 +44,7 @@ impl Node {
         }
     }
 
-    /// All there are, with the prefixes of their subnets.
+    /// All such addresses, with their prefix lengths.
     fn inner_addresses(&self) -> BTreeMap<InnerAddress, u8> {
         let gateways = self.gateways.shared.all().map(|gateway| {
             let id = format!("{GATEWAY}{}", gateway.spec().name);
@@ -60,7 +59,7 @@ impl Node {
         gateways.chain(services).map(held).collect()
     }
 
-    /// An address is there a moment before what it is for: what is found twice is left over.
+    /// An address is allocated just before its object exists, so it is freed only if found orphaned twice.
     fn give_orphans_back(&mut self, wanted: &BTreeMap<InnerAddress, u8>, now: Instant) {
         let is_inner = |id: &str| id.starts_with(GATEWAY) || id.starts_with(SERVICE);
         let holders = self.peer.ipam.holders();

@@ -1,7 +1,7 @@
-//! The Kubernetes cluster that this host is a node of: what changes there means for peers, policies and pods.
+//! Applies changes in this node's Kubernetes cluster to peers, policies and pods.
 //!
-//! Peers say on which node they run. That is kept, so that a peer that is out of reach for long is still known when its node is
-//! removed from the cluster; its addresses are taken over then.
+//! Peers publish which node they run on. This is persisted, so that a long-unreachable peer is still known when its
+//! node is removed from the cluster; its addresses are then taken over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -51,7 +51,7 @@ impl Cluster {
         others.filter_map(|(_, address)| *address).collect()
     }
 
-    /// What somebody should look at.
+    /// Warnings for the operator.
     pub(super) fn warnings(&self) -> Vec<String> {
         let Some(kubernetes) = &self.kubernetes else {
             return Vec::new();
@@ -91,7 +91,7 @@ impl Cluster {
 }
 
 impl Node {
-    /// Has peers, policies and labels of pods be as the API server tells them now.
+    /// Updates peers, policies and pod labels to match the API server.
     pub(super) fn follow_cluster(&mut self) {
         let Some(kubernetes) = &mut self.cluster.kubernetes else {
             return;
@@ -115,7 +115,7 @@ impl Node {
         self.tell_node(&view, &own);
     }
 
-    /// Connects to nodes that are new, and not any more to those that are gone.
+    /// Connects to new nodes and stops connecting to removed ones.
     fn follow_nodes(&mut self, before: &BTreeSet<IpAddr>, after: &BTreeSet<IpAddr>) {
         let target = |address: &IpAddr| Target {
             host: address.to_string(),
@@ -152,7 +152,7 @@ impl Node {
         }
     }
 
-    /// Says to others on which node this peer runs.
+    /// Publishes which node this peer runs on.
     fn tell_node(&mut self, view: &View, own: &str) {
         let cluster = view.cluster().filter(|_| view.has_node(own));
         let Some(node) = cluster.map(|cluster| format!("{cluster}/{own}")) else {
@@ -164,8 +164,8 @@ impl Node {
         }
     }
 
-    /// Why no address can be given out yet. Who does not know that there are other nodes would make an address ring of its own,
-    /// and when two rings meet, containers lose their addresses.
+    /// Why no address can be allocated yet. A peer unaware of other nodes would create its own ring, and when two rings
+    /// meet, containers lose their addresses.
     pub(super) fn awaits_nodes(&self) -> Option<Failure> {
         let kubernetes = self.cluster.kubernetes.as_ref()?;
         let view = &self.cluster.view;
@@ -184,7 +184,7 @@ impl Node {
         Some(Failure::unavailable(error).hint("no address is given out before; try again"))
     }
 
-    /// The labels that the API server tells of a pod by now, if it is one of this node.
+    /// A pod's current labels from the API server, if it is on this node.
     pub(super) fn present_labels(&self, told: &SetLabels) -> Option<weft_policy::Labels> {
         let pod = PodRef::of(told.engine.as_ref()?)?;
         self.cluster.view.labels(&pod).cloned()
@@ -200,7 +200,7 @@ impl Node {
             let (of, name) = node.split_once('/')?;
             (of == cluster).then(|| name.to_owned())
         };
-        // Without this node in it the list is none to act upon.
+        // A list that lacks this node cannot be trusted.
         let own = name(own).filter(|own| view.has_node(own));
         let Some(own) = own.filter(|_| view.is_current(Kind::Nodes)) else {
             return;

@@ -14,22 +14,22 @@ use crate::state::State;
 /// How long before the interface its labels may arrive.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What is known of them, by the ids of the containers.
+/// The known labels, by container id.
 #[derive(Debug, Default)]
 pub(super) struct KnownLabels(BTreeMap<String, Known>);
 
 #[derive(Debug)]
 struct Known {
-    /// Those of its engine; none until that has told them.
+    /// The engine's labels; `None` until it has reported them.
     engine: Option<Labels>,
-    /// Those that an operator gave it, which win.
+    /// The operator's labels, which take precedence.
     operator: Labels,
-    /// When something was told last.
+    /// When the labels were last reported.
     since: Instant,
 }
 
 impl KnownLabels {
-    /// Those of the last run.
+    /// Restores the labels of the last run.
     pub(super) fn at_start(state: &State, now: Instant) -> Self {
         let ids = state
             .operator_labels
@@ -46,7 +46,7 @@ impl KnownLabels {
         Self(known.collect())
     }
 
-    /// Takes over what is told; whether anything of it is news.
+    /// Applies reported labels; returns whether anything changed.
     pub(super) fn set(&mut self, container: &ContainerId, told: SetLabels, now: Instant) -> bool {
         let SetLabels { engine, operator } = told;
         if engine.is_none() && operator.is_none() {
@@ -66,7 +66,7 @@ impl KnownLabels {
         is_news
     }
 
-    /// The labels of a container; none if its engine has yet to tell them.
+    /// The labels of a container; `None` if its engine has not reported them yet.
     pub(super) fn of(&self, container: &str) -> Option<Labels> {
         let known = self.0.get(container);
         let engine = known.and_then(|known| known.engine.clone());
@@ -88,8 +88,8 @@ impl KnownLabels {
         self.0.remove(container);
     }
 
-    /// Forgets those of containers that are gone: that have no interface, and no address by which one that is stopped comes
-    /// back. Whether there were any.
+    /// Forgets the labels of containers that are gone, meaning that they have neither an interface nor an address to
+    /// restart with. Returns whether there were any.
     pub(super) fn retain(&mut self, now: Instant, is_there: impl Fn(&str) -> bool) -> bool {
         let before = self.0.len();
         let is_new = |known: &Known| now.saturating_duration_since(known.since) < ATTACH_TIMEOUT;
@@ -97,8 +97,8 @@ impl KnownLabels {
         self.0.len() != before
     }
 
-    /// What is kept over a restart: labels of operators, and of engines. Docker tells its own again, but not at once, so they
-    /// are kept while there are policies, which would isolate its containers until then.
+    /// The operator and engine labels to persist. Docker reports its labels again after a restart, but not at once, so
+    /// they are persisted while there are policies, which would otherwise isolate its containers until then.
     pub(super) fn kept(&self, has_policies: bool) -> [BTreeMap<String, Labels>; 2] {
         let (mut operator, mut engine) = (BTreeMap::new(), BTreeMap::new());
         for (id, known) in &self.0 {
@@ -115,7 +115,7 @@ impl KnownLabels {
     }
 }
 
-/// Whether this is a container of Docker's, whose labels weft's plugin finds out at any time. All others tell them once.
+/// Whether this is a Docker container, whose labels the plugin can query at any time. Others report them once.
 fn is_told_again(container: &str) -> bool {
     is_engine_id(container) || container.starts_with(ENDPOINT_PREFIX)
 }

@@ -1,7 +1,7 @@
-//! Where this host found its neighbours last, on the disk: a host that is alone looks for them there.
+//! The last known addresses of neighbours, saved on disk so that a host without neighbours can dial them.
 //!
-//! Nobody may have told it to connect to anybody: the first host of a network never is. While it was away its own address
-//! may have changed, so that nobody finds it either.
+//! A host may have no targets: the first host of a network never does. Its own address may have changed while it was
+//! down, so that other hosts cannot find it either.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,7 +27,7 @@ const MOST: usize = 8;
 pub(super) struct LastNeighbours(BTreeMap<PeerName, SocketAddr>);
 
 impl LastNeighbours {
-    /// Those of the last run; none if the file is missing or damaged, since it is only a help.
+    /// Loads the last run's neighbours; empty if the file is missing or damaged, since it is only a hint.
     pub(super) fn load(dir: &Path) -> Self {
         let read = private_file::load(dir, FILE).unwrap_or_else(|error| {
             warn!(%error, "{FILE} cannot be read: this host knows no earlier neighbours");
@@ -43,7 +43,7 @@ impl LastNeighbours {
 }
 
 impl Node {
-    /// Remembers the neighbours there are; without any it has those dialled that there were. To be called now and then.
+    /// Saves the current neighbours or, if there are none, dials the previous ones. Call periodically.
     pub(super) fn review_neighbours(&mut self, now: Instant) {
         let links = self.peer.links().published();
         let up = links.filter(|(_, link)| link.established && !link.relayed);
@@ -53,7 +53,7 @@ impl Node {
                 .collect(),
         );
         if present.0.is_empty() {
-            // What gossip tells of a peer is more than what is remembered.
+            // Gossip about a peer takes precedence over its saved address.
             let is_lost = |peer| !self.peer.links().info().contains_key(peer);
             let lost = { self.last_neighbours.0.iter() }.filter(|(peer, _)| is_lost(*peer));
             for (peer, address) in lost.map(|(peer, at)| (*peer, *at)).collect::<Vec<_>>() {

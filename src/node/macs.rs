@@ -1,7 +1,6 @@
-//! Has the host's bridges, and the kernel's VXLAN, follow the MAC table.
+//! Keeps the host's bridges and the kernel's VXLAN in sync with the MAC table.
 //!
-//! Invariant: what the table says of a MAC and what the host was told of it are the same, or the MAC waits for its turn
-//! ([`Placements`]).
+//! Invariant: for each MAC, either the host matches the table or the MAC is queued for an update ([`Placements`]).
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,18 +14,18 @@ use weft_wire::{MacAddr, Network};
 
 use super::{Node, bindings};
 
-/// How long the host is told of MACs before whatever else there is to do gets its turn: a peer may have
-/// thousands, and each costs a call of the kernel's or two.
+/// How long to program MACs into the host before yielding: a peer may have thousands, and each costs one or two kernel
+/// calls.
 const PLACEMENT_SLICE: Duration = Duration::from_millis(10);
-/// Of how many MACs in use twice the status warns; the log has all.
+/// How many duplicate MACs the status warns about; the log has all of them.
 const MAX_WARNINGS: usize = 8;
 
-/// MACs that the host is still to be told of.
+/// MACs waiting to be programmed into the host.
 #[derive(Debug, Default)]
 pub(super) struct Placements {
     /// Registered ones go first: containers have them.
     pending: BTreeSet<(bool, Key)>,
-    /// What was said of MACs that are in use twice.
+    /// Warnings already logged about duplicate MACs.
     told: BTreeSet<String>,
     /// The container whose MAC is looked at next, by its place among the bindings.
     next: usize,
@@ -44,7 +43,7 @@ impl Placements {
 }
 
 impl Node {
-    /// Has the host follow the table for all of these, as soon as there is time.
+    /// Queues these MACs to be synced to the host.
     pub(super) fn queue_placement(&mut self, keys: impl IntoIterator<Item = Key>) {
         let table = self.peer.macs().table();
         let keys = keys.into_iter();
@@ -53,7 +52,7 @@ impl Node {
         self.placements.pending.extend(ranked);
     }
 
-    /// Tells the host of MACs, for as long as [`PLACEMENT_SLICE`] says.
+    /// Programs queued MACs into the host for up to [`PLACEMENT_SLICE`].
     pub(super) async fn drain_placements(&mut self) {
         let until = Instant::now() + PLACEMENT_SLICE;
         while Instant::now() < until
@@ -63,7 +62,7 @@ impl Node {
         }
     }
 
-    /// Has the host follow the table for one MAC: the one place where a MAC reaches the host.
+    /// Syncs one MAC from the table to the host; the only place that does so.
     async fn place_mac(&mut self, network: Network, mac: MacAddr) {
         let at = self.peer.macs().table().lookup(network, mac);
         if self.place_by_kernel(network, mac, at).await {
@@ -79,8 +78,8 @@ impl Node {
         self.datapaths.vxlan.unplace((network, mac)).await;
     }
 
-    /// Has a bridge keep a registered MAC where it is: one frame with it as its sender would take over
-    /// what is meant for a container of another host.
+    /// Pins a registered MAC in the bridge. Otherwise one frame with that source address would divert the traffic of a
+    /// remote container.
     async fn pin(&self, network: Network, mac: MacAddr) {
         if !self.peer.macs().table().is_registered(network, mac) {
             return;
@@ -92,7 +91,7 @@ impl Node {
         }
     }
 
-    /// Looks after MACs now and then: says of those in use twice, and tells bridges what they do not know any more.
+    /// Periodic MAC upkeep: warns about duplicates and restores entries that bridges have lost.
     pub(super) async fn review_macs(&mut self) {
         self.tell_new_bridges().await;
         self.keep_own_macs().await;
@@ -103,7 +102,7 @@ impl Node {
         self.placements.told = twice;
     }
 
-    /// A bridge or TAP that somebody removed is back without anything it was told: one MAC shows that for all.
+    /// A recreated bridge or TAP has lost all its entries, so checking one MAC is enough.
     async fn tell_new_bridges(&mut self) {
         let remote = self.peer.macs().table().iter();
         let remote = remote.filter(|entry| matches!(entry.location, Location::Peer(_)));
@@ -126,8 +125,8 @@ impl Node {
         self.queue_placement(remote);
     }
 
-    /// Has bridges keep the MACs of containers at their ports, as attaching does: a port that was unplugged meanwhile, and one
-    /// that an earlier release made, are without. Who finds no time now is looked at first the next time.
+    /// Pins container MACs to their ports, as attaching does: replugged ports and those made by an earlier release lack
+    /// the entry. If time runs out, the next call resumes there.
     async fn keep_own_macs(&mut self) {
         let until = Instant::now() + PLACEMENT_SLICE;
         let netlink = self.host.netlink();
@@ -148,13 +147,13 @@ impl Node {
             if matches!(known, Ok(None | Some(Known::Learned(_))))
                 && let Err(error) = fdb::fdb_keep(&netlink, mac, &binding.port).await
             {
-                debug!(%mac, %error, "frames for a container that is silent are flooded");
+                debug!(%mac, %error, "frames for a silent container are flooded");
             }
         }
         self.placements.next = next;
     }
 
-    /// MACs that containers of several hosts were given, in words.
+    /// Warnings about MACs that containers on several hosts share.
     fn macs_in_use_twice(&self) -> impl Iterator<Item = String> {
         let nicknames = self.nicknames();
         self.peer.macs().table().contested().map(move |(_, mac, places)| {

@@ -1,4 +1,4 @@
-//! The names of all containers: who answers for them, and how they change.
+//! Container names: serving them and applying changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::resolver::Resolver;
 pub(crate) struct Names {
     pub(crate) shared: Arc<ArcSwap<NameTable>>,
     pub(crate) resolver: Option<Resolver>,
-    /// Whether it is to be looked who does not reach the resolver.
+    /// Whether the resolver's reachability needs checking.
     is_rerouted: bool,
 }
 
@@ -33,14 +33,14 @@ impl Names {
 }
 
 impl Node {
-    /// Has the resolver answer from the table as it is.
+    /// Gives the resolver the current name table.
     pub(super) fn share_names(&self) {
         let mut names = self.peer.names().clone();
         names.fix(self.services.names().clone());
         self.names.shared.store(Arc::new(names));
     }
 
-    /// Has the resolver soon hear the containers at every bridge, and its answers find those of every pool.
+    /// Asks the resolver to listen on every bridge and to route replies to every pool.
     pub(super) fn reroute_answers(&mut self) {
         if let Some(resolver) = &self.names.resolver {
             let pools = self.peer.ipam.iter().map(|a| convert::api_cidr(&a.pool()));
@@ -50,7 +50,7 @@ impl Node {
         }
     }
 
-    /// The same for containers that ask at once: waits for a moment until it is so.
+    /// The same, but waits briefly for it to take effect, for containers that query at once.
     pub(super) async fn route_answers(&mut self) {
         self.reroute_answers();
         if let Some(resolver) = &self.names.resolver {
@@ -59,7 +59,7 @@ impl Node {
         self.review_resolver();
     }
 
-    /// Notes who does not reach the resolver after a change. To be called twice a second.
+    /// Records which clients cannot reach the resolver after a change. Call twice a second.
     pub(super) fn review_resolver(&mut self) {
         let is_rerouted = self.names.is_rerouted;
         let settled = |resolver: &&Resolver| is_rerouted && resolver.is_settled();
@@ -74,7 +74,7 @@ impl Node {
 
     pub(super) fn add_name(&mut self, body: &api::AddName) -> Result<(), Failure> {
         let name = self.name(&body.name);
-        // Nobody hears the hook of the runtime, which starts the container all the same.
+        // The runtime ignores the hook's output and starts the container anyway.
         if let Err(failure) = &name
             && is_news(&mut self.refused_names, &body.name)
         {
@@ -82,7 +82,7 @@ impl Node {
             warn!(
                 container,
                 why = failure.error,
-                "a container is not found by one of its names"
+                "cannot register one of a container's names"
             );
         }
         let (name, container) = (name?, body.container.as_str());
@@ -143,7 +143,7 @@ impl Node {
     }
 }
 
-/// Whether a name was not told of yet, as far as that is remembered.
+/// Whether a name has not been logged yet, as far as we remember.
 fn is_news(told: &mut BTreeSet<String>, name: &str) -> bool {
     if told.len() >= MAX_TOLD {
         told.clear();

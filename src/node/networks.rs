@@ -1,8 +1,8 @@
-//! The networks beside the default one: which this host has and why, and which others have.
+//! The non-default networks: which ones this host is in and why, and which ones other hosts are in.
 //!
-//! A host has a network as long as somebody uses it here: a container, or a network of Docker's. That is
-//! kept in the state, so that the networks are there again when the router is, before any container
-//! asks. Every peer says which networks it has; all numbers follow from that.
+//! A host is in a network as long as a local container or Docker network uses it. This is persisted, so that the
+//! networks come back with the router, before any container asks. Every peer publishes its networks, and all network
+//! numbers are derived from that.
 //!
 //! Invariant: a network is in the state if it is on this host, and is published if it is on this host.
 
@@ -23,7 +23,7 @@ use crate::event::Failure;
 use crate::state::{NetworkState, UserState};
 
 impl Node {
-    /// Somebody uses a network here from now on.
+    /// Adds a local user to a network.
     pub(super) async fn join_network(
         &mut self,
         key: &NetworkKey,
@@ -61,7 +61,7 @@ impl Node {
         let entry = Entry::Network(key.clone());
         self.peer.publish(entry, Instant::now());
         if let Some((number, _)) = self.host.network(key) {
-            // Others may have said long ago what is there.
+            // Other peers may have published its MACs long ago.
             self.place_macs_of(number).await;
         }
         Ok(())
@@ -86,7 +86,7 @@ impl Node {
         networks.entry(key.to_string()).or_default()
     }
 
-    /// Somebody does not use a network here any more. The last one takes it down.
+    /// Removes a local user from a network. The last one to leave takes it down.
     pub(super) async fn leave_network(&mut self, key: &NetworkKey, user: &str) {
         let text = key.to_string();
         let Some(state) = self.persisted.state.networks.get_mut(&text) else {
@@ -156,7 +156,7 @@ impl Node {
         })
     }
 
-    /// The networks somebody uses.
+    /// The networks that a container uses.
     pub(super) fn networks_of(&self, user: &ContainerId) -> api::UsedNetworks {
         let used = self.networks_used_by(user.as_str()).into_iter();
         let networks = used.filter_map(|key| {
@@ -172,7 +172,7 @@ impl Node {
         }
     }
 
-    /// Everybody who uses a network here.
+    /// All local users of networks.
     pub(super) fn network_users(&self) -> api::NetworkUsers {
         let networks = self.persisted.state.networks.values();
         let users: BTreeSet<&String> = networks.flat_map(|state| state.users.keys()).collect();
@@ -184,7 +184,7 @@ impl Node {
         }
     }
 
-    /// Another peer has a network, or has it no more.
+    /// Another peer joined or left a network.
     pub(super) async fn on_network(&mut self, peer: PeerName, key: &NetworkKey, has_it: bool) {
         let before = self.binding_keys();
         let changed = if has_it {
@@ -200,7 +200,7 @@ impl Node {
         }
     }
 
-    /// A peer is gone, and with it what it said of networks.
+    /// Forgets the networks of a peer that is gone.
     pub(super) async fn forget_networks_of(&mut self, peer: PeerName) {
         let before = self.binding_keys();
         if self.networks.remove_peer(peer) {
@@ -208,8 +208,8 @@ impl Node {
         }
     }
 
-    /// Has host, resolver, bindings and data plane follow what networks there are. `before` is what the
-    /// bindings' keys were.
+    /// Updates host, resolver, bindings and data plane after the networks changed. `before` holds the bindings'
+    /// previous keys.
     async fn networks_changed(&mut self, before: Vec<Option<Key>>) {
         let moved = self.host.renumber(|key| self.networks.number(key));
         for (key, number) in &moved {
@@ -223,7 +223,7 @@ impl Node {
         }
     }
 
-    /// What is known of the MACs in a network, for a bridge that is new.
+    /// Programs a network's known MACs into its new bridge.
     async fn place_macs_of(&mut self, network: Network) {
         for entry in self.peer.macs().table().iter() {
             if entry.network == network && matches!(entry.location, Location::Peer(_)) {

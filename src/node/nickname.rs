@@ -10,7 +10,7 @@ use super::Node;
 use crate::config::host_name;
 
 impl Node {
-    /// Takes over a new name of the host, unless this peer was given one of its own.
+    /// Adopts a new host name, unless this peer has an explicit nickname.
     pub(super) fn follow_host_name(&mut self) {
         let name = Nickname::new(&host_name());
         if name.as_str().is_empty() {

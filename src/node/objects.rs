@@ -1,4 +1,4 @@
-//! What the cluster agrees on, and what follows from it on this host.
+//! Objects shared across the cluster, and their effects on this host.
 //!
 //! ```text
 //!   weft policy apply, gateway add, service add ──▶ SharedSet ◀──gossip──▶ other peers
@@ -52,7 +52,7 @@ impl Node {
         self.publish_shared(now);
     }
 
-    /// Has the state file, peers and rules follow, if something has changed; the rules that are on their way by that.
+    /// Updates the state file, peers and rules if anything changed; returns the pending rule update.
     pub(super) fn follow_shared(&mut self) -> Option<Ordered> {
         if !std::mem::take(&mut self.containers.has_changed) {
             return None;
@@ -80,7 +80,7 @@ impl Node {
         }
     }
 
-    /// Tells all peers what it is our turn to tell of objects, and what those ask for of our containers.
+    /// Publishes the objects that this peer is responsible for, and the container data that they select by.
     fn publish_shared(&mut self, now: Instant) {
         let (us, peer) = (self.config.name, &mut self.peer);
         self.policies.shared.publish(us, peer, now);

@@ -1,12 +1,12 @@
-//! The passwords of the network while one is replaced by another.
+//! Rotation of the network's password.
 //!
 //! ```text
 //!            weft password add             weft password remove
 //!   one ─────────────────────▶ two, either lets a peer in ─────────────────────▶ one
 //! ```
 //!
-//! What is added or removed on one host, gossip tells to all others; each keeps it in its state, so that a host that was
-//! away finds its way back with either. While there is one password and there never was another, nothing is told or kept.
+//! Gossip spreads additions and removals to all hosts. Each persists them, so that a host that was offline can rejoin
+//! with either password. Nothing is published or persisted if there has only ever been one password.
 //!
 //! Invariants: a password that was removed never comes back by gossip; one always remains.
 
@@ -27,7 +27,7 @@ use crate::state::{PasswordState, hex, unhex_key};
 /// The most passwords remembered, removed ones included. There are rarely more than two.
 const MAX_PASSWORDS: usize = 32;
 
-/// All passwords, by what they are called.
+/// All passwords, by id.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Passwords {
     all: BTreeMap<String, PasswordState>,
@@ -36,8 +36,8 @@ pub(crate) struct Passwords {
 }
 
 impl Passwords {
-    /// Those that hold from the start on: what the state has, if the one that was `given` is among them. One that nobody
-    /// has heard of replaces them all.
+    /// The initial passwords: those in the state, if they include the `given` one. An unknown password replaces them
+    /// all.
     pub(crate) fn at_start(kept: BTreeMap<String, PasswordState>, given: Option<&Psk>) -> Self {
         let Some(given) = given else {
             return Self::default();
@@ -53,7 +53,7 @@ impl Passwords {
         Self { all, known }
     }
 
-    /// Why the password that was given does not hold any more, if so.
+    /// Why the given password is no longer valid, if so.
     pub(crate) fn objection(&self, given: Option<&Psk>) -> Option<String> {
         let id = given?.id().to_string();
         self.is_removed(&id).then(|| {
@@ -73,7 +73,7 @@ impl Passwords {
         keys.collect()
     }
 
-    /// What is told and kept: nothing while there is only the one that was given.
+    /// The passwords to publish and persist; none while there is only the given one.
     pub(crate) fn shared(&self) -> BTreeMap<String, PasswordState> {
         match self.all.len() {
             0 | 1 => BTreeMap::new(),
@@ -81,7 +81,7 @@ impl Passwords {
         }
     }
 
-    /// Takes one in; whether that changed anything. Of two words about one password the one that it is removed counts.
+    /// Merges a password; returns whether anything changed. If two entries conflict, the removal wins.
     fn learn(&mut self, id: &str, password: PasswordState) -> bool {
         let is_news = match self.all.get(id) {
             None => self.make_room(&password),
@@ -93,7 +93,7 @@ impl Passwords {
         is_news
     }
 
-    /// Whether there is room for one more: in place of the one that was removed first, if that was before.
+    /// Makes room for one more by evicting the earliest removed password, if that is older. Returns whether it fits.
     fn make_room(&mut self, newcomer: &PasswordState) -> bool {
         if !self.is_full() {
             return true;
@@ -115,15 +115,15 @@ impl Passwords {
         Some((id.clone(), oldest.since))
     }
 
-    /// When a password that is new now is said to be added: after the one that has to make room for it, whatever time a peer
-    /// told of that.
+    /// The timestamp for a new password: later than that of the one it evicts, whatever time a peer published for that
+    /// one.
     fn next(&self, now: u64) -> u64 {
         let oldest = self.oldest_removed().filter(|_| self.is_full());
         oldest.map_or(now, |(_, since)| now.max(since.saturating_add(1)))
     }
 
-    /// Has one password take the place of others. Where there is no room left somebody has told of so many that no two hosts
-    /// know the same: then all go.
+    /// Replaces other passwords with one. If the table is full, a peer has published so many that hosts no longer agree
+    /// on them, so all are removed.
     fn replace(&mut self, mut others: BTreeSet<String>, id: &str, key: String, since: u64) {
         if self.is_full() {
             others.extend(self.live().cloned());
@@ -136,7 +136,7 @@ impl Passwords {
         self.learn(id, PasswordState { key, since });
     }
 
-    /// Whether it is or was one of the network's.
+    /// Whether this is or was a password of the network.
     pub(super) fn knows(&self, id: &str) -> bool {
         self.all.contains_key(id)
     }
@@ -156,7 +156,7 @@ pub(super) fn key_from_hex(text: &str) -> Option<Psk> {
 }
 
 impl Node {
-    /// Another password lets peers in from now on, too.
+    /// Adds another password that peers may connect with.
     pub(super) fn add_password(&mut self, psk: &Psk) -> Result<api::AddedPassword, Failure> {
         if !self.config.mesh.password {
             return Err(Failure::bad("this network has no password")
@@ -185,7 +185,7 @@ impl Node {
         Ok(api::AddedPassword { id })
     }
 
-    /// A password lets nobody in any more. Those who know no other one are named, unless they are given up.
+    /// Removes a password. Unless forced, fails and lists the peers that know no other one.
     pub(super) fn remove_password(&mut self, id: &str, force: bool) -> Result<(), Failure> {
         let wanted = PasswordId::parse(id).map(|id| id.to_string());
         let live: BTreeSet<String> = self.passwords.live().cloned().collect();
@@ -231,7 +231,7 @@ impl Node {
         let passwords = live.map(|(id, password)| {
             let knows = |peer: &&PeerName| {
                 let known = self.passwords.known.get(*peer);
-                // Who never heard of another one was launched with the first.
+                // A peer that never heard of another password was launched with the first.
                 known.map_or(password.since == 0, |known| known.contains(id))
             };
             api::PasswordInfo {
@@ -246,7 +246,7 @@ impl Node {
         }
     }
 
-    /// Another peer tells of a password. In a network without any there is nothing to replace.
+    /// Handles a password published by another peer. A network without a password has none to replace.
     pub(super) fn on_password(&mut self, peer: PeerName, id: String, told: &PasswordEntry) {
         if told.since > horizon(unix_seconds()) {
             return;
@@ -275,7 +275,7 @@ impl Node {
         self.passwords.known.remove(&peer);
     }
 
-    /// One password lets peers in from now on, and these others do not any more.
+    /// Replaces the other passwords with this one.
     pub(super) fn replace_passwords(&mut self, others: BTreeSet<String>, psk: &Psk, since: u64) {
         let (id, key) = (psk.id().to_string(), hex(psk.bytes()));
         let since = since.min(horizon(unix_seconds()));
@@ -283,7 +283,7 @@ impl Node {
         self.passwords_changed();
     }
 
-    /// Has router, state and peers follow.
+    /// Propagates a password change to the router, the state and peers.
     fn passwords_changed(&mut self) {
         let keys = self.passwords.keys();
         if keys.is_empty() {

@@ -1,10 +1,10 @@
-//! What is kept on the disk, how far it is there, and what waits for that.
+//! The persistent state, how much of it is on disk, and what is waiting for the disk.
 //!
-//! The loop changes the state in memory and goes on; a thread writes it (`state/writer.rs`). Changes are
-//! numbered, so that what rests on one is let go when that one is on the disk, and no sooner. A write that
-//! failed is tried again every [`RETRY`] by itself.
+//! The loop changes the state in memory and continues; a thread writes it (`state/writer.rs`). Changes are numbered, so
+//! that anything that depends on one is released only when that change is on disk. A failed write is retried every
+//! [`RETRY`].
 //!
-//! Invariant: an allocation is on the disk before its answer, or a message that tells of it, leaves.
+//! Invariant: an allocation is on disk before its reply, or any message that reveals it, is sent.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,12 +21,12 @@ use super::disk_waits::{DiskWaits, Due};
 use crate::event::Failure;
 use crate::state::{Changes, Outcome, State, Writer};
 
-/// How long after a write that failed it is tried again, if nothing changes.
+/// The delay before a failed write is retried, if nothing changes.
 const RETRY: Duration = Duration::from_secs(2);
 /// A write that takes longer than this is reported like a failure.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The state and how far it is on the disk.
+/// The state and its write progress.
 pub(crate) struct Persisted {
     /// All but pools and names, which the writer has.
     pub(crate) state: State,
@@ -35,7 +35,7 @@ pub(crate) struct Persisted {
     /// Why the last write failed, if it did.
     pub(crate) failure: Option<String>,
     writer: Writer,
-    /// What the writer is to be told next; of `state`, only whether it is otherwise.
+    /// The next changes for the writer; for `state`, only whether it changed.
     changes: Changes,
     is_state_changed: bool,
     /// Numbers of the last change, of the last one of addresses, of the last that the writer was given, and of
@@ -77,26 +77,26 @@ impl Persisted {
         }
     }
 
-    /// Has the state written as it is by the end of this round.
+    /// Schedules a write of the state as it is at the end of this round.
     pub(super) fn save(&mut self) {
         self.changed += 1;
         self.is_state_changed = true;
     }
 
-    /// Has ring and allocations of a pool written, or removed from the disk if there are none.
+    /// Schedules a write of a pool's ring and allocations, or their removal if there are none.
     pub(super) fn save_pool(&mut self, pool: String, saved: Option<Saved>) {
         self.changed += 1;
         self.addressed = self.changed;
         self.changes.pools.insert(pool, saved);
     }
 
-    /// Has our own names written as they are in this table.
+    /// Schedules a write of our own names from this table.
     pub(super) fn save_names(&mut self, names: Arc<NameTable>) {
         self.changed += 1;
         self.changes.names = Some(names);
     }
 
-    /// What the writer says next.
+    /// The writer's next outcome.
     pub(super) async fn outcome(&mut self) -> Option<Outcome> {
         self.writer.outcome().await
     }
@@ -153,8 +153,8 @@ impl Persisted {
         self.writer.write(changes);
     }
 
-    /// Has a report say that requests wait for the disk, if it is that. Others cannot help then, and to remove
-    /// them would do harm.
+    /// Marks waiting requests in a report as blocked by the disk, if they are. Other peers cannot help then, and
+    /// removing them would do harm.
     pub(super) fn blame_disk(&self, report: &mut Report) {
         let Some(why) = &self.failure else {
             return;
@@ -176,12 +176,12 @@ impl Persisted {
         }
     }
 
-    /// Whether all is on the disk, or cannot be.
+    /// Whether everything is on disk or writing has failed.
     fn is_settled(&self) -> bool {
         self.kept == self.changed || self.failure.is_some()
     }
 
-    /// What those hear whose change the disk refuses.
+    /// The error for requests whose change cannot be written.
     pub(super) fn refusal(&self) -> Option<Failure> {
         let why = self.failure.as_ref()?;
         let failure = Failure::unavailable(format!("the state cannot be written: {why}"));
@@ -190,7 +190,7 @@ impl Persisted {
 }
 
 impl Node {
-    /// Sends a message of the allocator's, when what it may tell of is on the disk.
+    /// Sends an allocator message once the changes it may reveal are on disk.
     pub(super) fn send_kept(&mut self, to: PeerName, bytes: Vec<u8>) {
         let disk = &mut self.persisted;
         if disk.addressed > disk.kept || disk.held.has_messages() {
@@ -206,8 +206,8 @@ impl Node {
         }
     }
 
-    /// Ends a round: has what it changed written, and lets go what waited for earlier changes. Whether
-    /// the router has something to do now.
+    /// Ends a round: schedules its changes for writing and releases what waited for earlier ones. Returns whether the
+    /// router now has work to do.
     pub(super) fn follow_disk(&mut self) -> bool {
         let disk = &mut self.persisted;
         disk.held.settle(disk.changed);
@@ -229,7 +229,7 @@ impl Node {
         has_sent
     }
 
-    /// Waits until all is on the disk, unless it refuses. For the end alone: nothing else goes on meanwhile.
+    /// Waits until everything is on disk or a write fails. For shutdown only: nothing else runs meanwhile.
     pub(super) async fn settle_disk(&mut self) {
         let until = tokio::time::Instant::now() + WRITE_TIMEOUT;
         self.carry_out().await;

@@ -1,4 +1,4 @@
-//! Who may talk to whom, put into force at the ports of this host's containers.
+//! Enforces network policies at the ports of this host's containers.
 //!
 //! Rules are compiled and written outside the node's loop.
 
@@ -36,7 +36,7 @@ pub(crate) struct Policies {
 }
 
 impl Policies {
-    /// Those of the last run. To be called on a tokio runtime.
+    /// Restores the policies of the last run. Call on a tokio runtime.
     pub(crate) fn at_start(state: &State) -> Self {
         Self {
             shared: SharedObjects::at_start(&state.policies),
@@ -63,13 +63,13 @@ impl Policies {
         self.shared.has_any() || !self.served.is_empty()
     }
 
-    /// All that hold here, wherever they come from.
+    /// All policies in force here, from any source.
     pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Policy>> {
         let served = self.served.iter().map(|(policy, _)| policy);
         self.shared.all().chain(served)
     }
 
-    /// Why a policy is not removed, which is `missing` among those that can be.
+    /// Explains why a policy that is `missing` from the removable ones cannot be removed.
     fn not_here(&self, id: &str, missing: Failure) -> Failure {
         let mut served = self.served.iter().map(|(policy, _)| &policy.id);
         let id = match id.parse::<PolicyId>() {
@@ -99,14 +99,14 @@ impl Node {
         Ok(())
     }
 
-    /// Has these policies hold beside those that were applied, in place of the ones before.
+    /// Replaces the policies from Kubernetes, which are in force alongside the applied ones.
     pub(super) fn serve_policies(&mut self, all: Vec<(Arc<Policy>, u64)>, namespaces: Namespaces) {
         self.policies.served = all;
         self.policies.namespaces = Arc::new(namespaces);
         self.containers.note_change();
     }
 
-    /// All that questions about policies are answered from, which takes too long for the loop.
+    /// A snapshot for policy queries, which take too long to run in the loop.
     pub(super) fn policy_view(&self) -> PolicyView {
         let holding = |source| {
             move |(policy, since): (&Arc<Policy>, u64)| Holding {
@@ -128,7 +128,7 @@ impl Node {
         }
     }
 
-    /// Whether some policy is about a container, or may be.
+    /// Whether any policy selects, or may select, a container.
     pub(super) fn is_selected(&self, container: &ContainerId) -> bool {
         let labels = self.containers.labels.of(container.as_str());
         let is_about = |policy: &Policy| labels.as_ref().is_none_or(|l| policy.selects(l));
@@ -136,7 +136,7 @@ impl Node {
         policies.any(|policy| policy.isolates() && is_about(policy))
     }
 
-    /// Has the rules be as policies, labels and addresses are now; nothing where there never was a policy.
+    /// Updates the rules to match policies, labels and addresses; does nothing if there never was a policy.
     pub(super) fn enforce(&mut self) -> Option<Ordered> {
         let has_any = self.policies.has_any();
         if !has_any && !self.policies.has_rules {

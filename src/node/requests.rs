@@ -1,4 +1,4 @@
-//! What the API asks of the node, and the answers.
+//! Handles API requests to the node.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -215,7 +215,7 @@ impl Node {
                 self.take_back(reply, removed);
             }
             Request::FindName(name, reply) => send(reply, self.find_name(&name)),
-            // Who told of it tells labels next, and hears then that all is on the disk.
+            // The caller sends labels next, and that reply confirms that everything is on disk.
             Request::Bind(body, reply) => send(reply, self.bind(body)),
             Request::Unbind(container, reply) => {
                 self.unbind(&container);
@@ -232,7 +232,7 @@ impl Node {
         }
     }
 
-    /// Takes labels over; the answer is due when what policies say of the container is in force.
+    /// Applies labels; replies once the container's policies are in force.
     fn enforce_labels(
         &mut self,
         container: &ContainerId,
@@ -249,7 +249,7 @@ impl Node {
         }
     }
 
-    /// Answers who was given something: when it is on the disk, or that it cannot be.
+    /// Replies to a granted request once the change is on disk, or with the write error.
     fn grant<T: Send + 'static>(&mut self, reply: Reply<T>, answer: Result<T, Failure>) {
         match answer {
             Ok(granted) => {
@@ -260,9 +260,9 @@ impl Node {
         }
     }
 
-    /// Answers when policies are in force as they are now, too.
+    /// The same, but also waits until the current policies are in force.
     fn grant_enforced<T: Send + 'static>(&mut self, reply: Reply<T>, answer: Result<T, Failure>) {
-        // Where nothing has changed, rules that could not be are tried once more.
+        // If nothing changed, retry rules that failed to apply.
         let rules = || self.follow_shared().or_else(|| self.enforce());
         match answer.is_ok().then(rules).flatten() {
             Some(rules) => {
@@ -274,7 +274,7 @@ impl Node {
         }
     }
 
-    /// Answers who gave something back, which is done whether the disk takes it or not.
+    /// Replies to a release, which succeeds whether or not it can be written.
     fn take_back<T: Send + 'static>(&mut self, reply: Reply<T>, answer: Result<T, Failure>) {
         match answer {
             Ok(given_back) => {
@@ -370,7 +370,7 @@ impl Node {
             .claim(id, holder, addr, cidr.prefix(), Instant::now());
     }
 
-    /// Why nobody may hold an address, if so: what is no single host's, or the resolver's on every host.
+    /// Why an address cannot be held, if so: it identifies no single host, or it is the resolver's on every host.
     fn never_a_holders(&self, addr: IpAddr) -> Option<Failure> {
         let is_broadcast = matches!(addr, IpAddr::V4(addr) if addr.is_broadcast());
         let dns = self.config.dns.iter().flat_map(|dns| &dns.listen);
@@ -388,7 +388,7 @@ impl Node {
         )))
     }
 
-    /// Passes the allocator's answer on. Who asks for an address may wait long for it, for the disk too.
+    /// Forwards the allocator's reply. An address request may wait indefinitely, for the disk too.
     pub(super) fn answer(&mut self, id: RequestId, result: Result<Answer, RequestError>) {
         let Some(waiting) = self.waiting.remove(&id) else {
             return;
@@ -442,8 +442,8 @@ impl Node {
     }
 }
 
-/// A way to answer whose answers arrive when the packet filter has its rules, or else with the reason why not.
-/// Nothing but the caller waits for that.
+/// Wraps a reply channel so that replies are sent once the packet filter has its rules, or fail with the reason. Only
+/// the caller waits.
 fn once_filtered<T: Send + 'static, E: ToString + Send>(
     rules: impl Future<Output = Result<(), E>> + Send + 'static,
     reply: Reply<T>,

@@ -1,7 +1,7 @@
 //! What a container of this host gets back when it starts again: how it was attached, and its names.
 //!
-//! A container that has stopped keeps its addresses, but its names would lead nowhere. So they are taken out of the name
-//! table, and come back as soon as somebody registers an interface for it.
+//! A stopped container keeps its addresses, but its names would lead nowhere. So they are removed from the name table
+//! and restored as soon as an interface is registered for it.
 //!
 //! Invariant: nothing is kept for a container that holds no address.
 
@@ -36,7 +36,7 @@ impl Node {
         }
     }
 
-    /// Takes the names of a container away until it has an interface again, but for those that it gets `of_engine` then.
+    /// Suspends a container's names until it has an interface again, except those `of_engine`, which it gets anyway.
     pub(super) fn suspend_names(&mut self, container: &str, of_engine: &[String]) {
         let is_kept = |name: &Name| {
             let name = name.as_str().trim_end_matches('.');
@@ -57,7 +57,7 @@ impl Node {
         self.remove_names_of(container);
     }
 
-    /// Gives a container that has an interface again its names back.
+    /// Restores the names of a container that has an interface again.
     pub(super) fn resume_names(&mut self, container: &ContainerId) {
         let suspended = &mut self.persisted.state.suspended_names;
         let its = suspended.extract_if(.., |name| name.container == container.as_str());
@@ -76,7 +76,7 @@ impl Node {
                 warn!(
                     container,
                     why = failure.error,
-                    "a container does not get a name back"
+                    "cannot restore a container's name"
                 );
             }
         }
@@ -102,7 +102,7 @@ impl Node {
         }
     }
 
-    /// The same for all that containers hold no more, whoever took it from them.
+    /// The same for every address that containers no longer hold, however they lost it.
     pub(super) fn review_restarts(&mut self) {
         let state = &self.persisted.state;
         let kept = state.attachments.keys();
@@ -116,7 +116,7 @@ impl Node {
     }
 }
 
-/// Notes how a container was attached; whether that is news.
+/// Records how a container was attached; returns whether that is a change.
 fn keep(state: &mut State, container: &str, told: api::Attachment) -> bool {
     let before = state.attachments.get(container).cloned();
     let mut kept = before.clone().unwrap_or_default();
@@ -152,7 +152,7 @@ fn keep(state: &mut State, container: &str, told: api::Attachment) -> bool {
     true
 }
 
-/// Forgets what is kept of a container, but for addresses that it still holds; whether there was anything.
+/// Forgets a container's saved data, except for addresses it still holds; returns whether there was any.
 fn forget(state: &mut State, container: &str, holds: impl Fn(&IpAddr) -> bool) -> bool {
     let names = state.suspended_names.len();
     let is_held = |name: &NameState| name.container != container || holds(&name.addr);
@@ -172,7 +172,7 @@ fn forget(state: &mut State, container: &str, holds: impl Fn(&IpAddr) -> bool) -
     has_changed
 }
 
-/// None if its network is none, which somebody may have written into the state file.
+/// `None` if the network key is invalid, as it may be in a hand-edited state file.
 fn attachment(kept: &AttachmentState) -> Option<api::Attachment> {
     Some(api::Attachment {
         addresses: kept.addresses.clone(),

@@ -1,16 +1,16 @@
-//! Shutting a host out for good, though it knows the password: all others get a new one at once.
+//! Revocation: permanently excludes a host that knows the password, by giving all others a new one at once.
 //!
 //! ```text
 //!   weft revoke host3 ──▶ host1: ends connections with all but those that stay, takes the new password
 //!                           └──▶ host2, a neighbour that stays: the same, and tells its neighbours …
 //! ```
 //!
-//! Gossip cannot carry the new password to begin with: whoever has not heard yet would pass it on to the host that is to
-//! go, or to another that it pretends to be. So each host first ends its connections with all that are not named as
-//! staying, then tells the neighbours that are left, and only then publishes the password as [`super::passwords`] does.
-//! What one connection carries arrives in order, so a host hears of the change before it hears the password by gossip.
+//! Gossip cannot carry the new password at first: a host that has not heard of the revocation would pass it to the
+//! revoked host, or to one that it impersonates. So each host first disconnects from all peers not listed as staying,
+//! then notifies its remaining neighbours, and only then publishes the password as [`super::passwords`] does. A
+//! connection delivers in order, so a host learns of the revocation before gossip brings it the password.
 //!
-//! Invariant: the new password is sent only to hosts that were within reach of who made it, and were not to go.
+//! Invariant: the new password is sent only to hosts that were reachable from its creator and are not revoked.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -28,21 +28,21 @@ use crate::event::Failure;
 use crate::run::unix_seconds;
 use crate::state::hex;
 
-/// What hosts tell each other.
+/// The revocation message between hosts.
 #[derive(Serialize, Deserialize)]
 struct Revocation {
     /// The key of the new password, hex.
     key: String,
     /// Unix seconds.
     since: u64,
-    /// The ids of those that hold no more.
+    /// The ids of the passwords that are no longer valid.
     removed: BTreeSet<String>,
     gone: BTreeSet<PeerName>,
     staying: BTreeSet<PeerName>,
 }
 
 impl Node {
-    /// Shuts hosts out, by names or nicknames, and has this password let the others in from now on.
+    /// Revokes hosts by name or nickname, and switches all others to this password.
     pub(super) fn revoke(
         &mut self,
         hosts: &[String],
@@ -97,16 +97,16 @@ impl Node {
         Ok(answer)
     }
 
-    /// Another host shuts some out.
+    /// Handles a revocation from another host.
     pub(super) fn on_revocation(&mut self, from: PeerName, text: &[u8]) {
         let revocation = match serde_json::from_slice::<Revocation>(text) {
             Ok(revocation) => revocation,
             Err(error) => {
-                return debug!(peer = %from, %error, "a new password that cannot be read");
+                return debug!(peer = %from, %error, "malformed revocation message");
             }
         };
         let Some(psk) = key_from_hex(&revocation.key) else {
-            return debug!(peer = %from, "a new password that is no key");
+            return debug!(peer = %from, "a revocation has an invalid password key");
         };
         if self.config.mesh.password && !self.passwords.knows(&psk.id().to_string()) {
             self.follow(&psk, revocation);
@@ -133,7 +133,7 @@ impl Node {
         self.replace_passwords(removed, psk, revocation.since);
     }
 
-    /// Hosts within reach that are to stay and could not be told, or not be told apart.
+    /// Reachable hosts that should stay but could not be notified or told apart.
     fn cannot_follow(&self, gone: &BTreeSet<PeerName>) -> BTreeSet<PeerName> {
         let info = self.peer.links().info();
         let is_old = |peer: &PeerName| info.get(peer).is_some_and(|info| !answers(&info.version));

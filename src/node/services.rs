@@ -4,7 +4,7 @@
 //!   a change of services, containers or hosts within reach ──▶ rules in the containers of this host, and names
 //! ```
 //!
-//! Each client's own kernel chooses who serves it, so the host has nothing to do with its connections.
+//! Each client's own kernel picks a backend, so the host is not involved in its connections.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    /// Those of the last run. To be called on a tokio runtime.
+    /// Restores the services of the last run. Call on a tokio runtime.
     pub(crate) fn at_start(state: &State, netlink: Netlink) -> Self {
         Self {
             shared: SharedObjects::at_start(&state.services),
@@ -86,7 +86,7 @@ impl Node {
         }
     }
 
-    /// Has rules and names follow services, labels, addresses and hosts.
+    /// Updates rules and names to match services, labels, addresses and hosts.
     pub(super) fn follow_services(&mut self) {
         if self.services.shared.revisions().next().is_none() {
             return;
@@ -189,7 +189,7 @@ impl Node {
         }
     }
 
-    /// What somebody should look at, of all services.
+    /// Warnings about all services.
     pub(super) fn service_warnings(&self) -> Vec<String> {
         let all = || self.services.shared.all();
         let overshadowed = all().filter_map(|service| overshadowed(service, all()));

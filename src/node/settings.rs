@@ -133,7 +133,7 @@ fn parse_launch(arguments: &[&str]) -> Result<LaunchArgs, String> {
     Ok(args)
 }
 
-/// The settings as they are now, but for those with another value that is not taken over.
+/// The new settings, except that changes which are not applied keep their old values.
 fn in_force(
     before: &[Setting],
     mut now: Vec<Setting>,

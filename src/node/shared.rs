@@ -1,4 +1,4 @@
-//! Objects of one kind that the cluster agrees on, on their way between peers, requests and the state file.
+//! Syncs shared objects of one kind between peers, requests and the state file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -31,7 +31,7 @@ impl<T: Object> Deref for SharedObjects<T> {
 }
 
 impl<T: Object + Clone> SharedObjects<T> {
-    /// Those of the last run.
+    /// Restores the objects of the last run.
     pub(super) fn at_start(kept: &BTreeMap<String, SharedState>) -> Self {
         let mut set = SharedSet::default();
         for (id, kept) in kept {
@@ -89,7 +89,7 @@ impl<T: Object + Clone> SharedObjects<T> {
         Ok(())
     }
 
-    /// Tells all peers what it is our turn to tell.
+    /// Publishes the objects that this peer is responsible for.
     pub(super) fn publish(&mut self, own: PeerName, peer: &mut Peer, now: Instant) {
         self.published.replace(self.set.to_publish(own), peer, now);
     }
@@ -150,7 +150,7 @@ impl<T: Object + Clone> SharedObjects<T> {
     }
 }
 
-/// What this peer publishes for one purpose: whatever it no longer says is withdrawn.
+/// The entries that this peer publishes for one purpose; those no longer included are withdrawn.
 #[derive(Debug, Default)]
 pub(super) struct Published(BTreeMap<Topic, Entry>);
 

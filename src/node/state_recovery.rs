@@ -1,7 +1,7 @@
-//! Containers that are on the network of this host still, though the state that told of them is gone: somebody deleted it.
+//! Recovers containers that are still attached on this host after the state was deleted.
 //!
-//! Their interfaces go on working, so what they have is claimed before anybody is given an address. Their names and labels,
-//! and what they have in further networks, nobody can tell any more.
+//! Their interfaces keep working, so their addresses are claimed before any are allocated. Their names, labels and
+//! attachments to other networks cannot be recovered.
 
 use tokio::sync::oneshot;
 use tracing::{info, warn};
@@ -18,7 +18,7 @@ use super::Node;
 use crate::event::Failure;
 
 impl Node {
-    /// Takes over what is on the default network's bridge, containers and addresses of the host, before the first request.
+    /// Adopts the containers and host addresses on the default network's bridge, before the first request.
     pub(crate) async fn adopt_survivors(&mut self) {
         self.expose_again().await;
         let netlink = self.host.netlink();
@@ -36,7 +36,7 @@ impl Node {
         }
     }
 
-    /// Has containers that were attached by the last run be on this run's bridges, which may have other names.
+    /// Moves containers attached by the last run to this run's bridges, which may have different names.
     pub(crate) async fn move_to_bridges(&self) {
         self.host.count_on(self.persisted.state.bindings.iter());
         let bindings = self.persisted.state.bindings.iter();
@@ -69,7 +69,7 @@ impl Node {
         }
     }
 
-    /// The host's own addresses, as far as they are of our ranges; others are somebody else's.
+    /// Re-exposes the host's addresses that are in our ranges; the others are not weft's.
     async fn expose_again(&mut self) {
         let netlink = self.host.netlink();
         let found = netlink.lasting_addresses(&self.config.host.bridge).await;
@@ -86,7 +86,7 @@ impl Node {
                 gateway: false,
             };
             if let Err(failure) = self.expose(exposed).await {
-                warn!(%cidr, why = failure.error, "the host is not exposed as it was");
+                warn!(%cidr, why = failure.error, "cannot restore an exposed address of the host");
             }
         }
     }
@@ -121,7 +121,7 @@ async fn tell_refusal(
     if let Ok(Err(failure)) = answer.await {
         warn!(
             %container, %cidr, why = failure.error,
-            "a container has an address that is not this peer's. If it belongs to the name this host had before its state was deleted, `weft rmpeer` with that name and attaching the container again put it right"
+            "a container has an address that is not this peer's. If it belongs to the name this host had before its state was deleted, `weft rmpeer` with that name and attaching the container again will fix this"
         );
     }
 }

@@ -1,7 +1,6 @@
-//! The report: what the machines know, turned into the API's types.
+//! The status report: the state machines' data, converted to the API's types.
 //!
-//! Built when somebody asks, in one go, so that its parts fit each other. Nothing here changes
-//! anything.
+//! It is built on request in one pass, so that its parts are consistent. Nothing here changes any state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -84,7 +83,7 @@ impl Node {
         }
     }
 
-    /// The host's addresses that are containers' way out, once it is one.
+    /// The host's addresses that containers use as their gateway, once it forwards for them.
     fn gateways(&self) -> Vec<Cidr> {
         let exposed = self.persisted.state.exposed.iter();
         let gateways = exposed.filter(|exposed| exposed.gateway && self.host.is_exposing());
@@ -204,14 +203,14 @@ impl Node {
         owners.map(|owner| owner.peer).collect()
     }
 
-    /// What people call these peers.
+    /// The display names of these peers.
     pub(super) fn called(&self, peers: impl Iterator<Item = PeerName>) -> Vec<String> {
         let nicknames = self.nicknames();
         let called = peers.map(|peer| nicknames.get(&peer).cloned().unwrap_or(peer.to_string()));
         called.collect()
     }
 
-    /// What people call the peers we know and have known, ourselves among them.
+    /// The nicknames of current and former peers, including this one.
     pub(super) fn nicknames(&self) -> BTreeMap<PeerName, String> {
         let mut all = BTreeMap::new();
         let connections = self.peer.router.connections().into_iter();
@@ -224,7 +223,7 @@ impl Node {
         all.insert(self.config.name, self.config.nickname.to_string());
         let taken: BTreeSet<String> = all.values().cloned().collect();
         for (name, nickname) in self.peer.links().former() {
-            // One that came back as a new peer is meant by its name from then on.
+            // If a host came back as a new peer, its nickname now refers to that peer.
             if !taken.contains(nickname.as_str()) {
                 all.entry(*name).or_insert_with(|| nickname.to_string());
             }
@@ -297,7 +296,7 @@ impl Node {
             let ourselves = target.is_some_and(|t| t.state == TargetState::Suspended);
             let peer = connection.peer.or(target.and_then(|target| target.peer));
             let reached = peer.is_some_and(|peer| self.reach(peer) != out::Reach::Unreachable);
-            // Who failed to get in is its own operator's concern.
+            // A failed inbound connection is the remote operator's concern.
             let ours = connection.outbound || connection.state == out::ConnectionState::Pending;
             if ours && !ourselves && !reached && !connection.info.is_empty() {
                 let who = connection.nickname.as_ref().unwrap_or(&connection.address);
@@ -311,7 +310,7 @@ impl Node {
         alone.map(str::to_owned).into_iter().chain(lost).collect()
     }
 
-    /// What somebody should look at on this host, apart from missing connections.
+    /// Warnings about this host, other than missing connections.
     pub(super) fn own_warnings(&self) -> Vec<String> {
         let mut warnings: Vec<String> = self.host.warnings().collect();
         warnings.extend(self.policies.trouble());

@@ -1,15 +1,15 @@
-//! What hosts say of themselves when an operator asks one of them: the facts behind `weft check`.
+//! Surveys: each host's description of itself, collected for `weft check`.
 //!
-//! The host that is asked sends one question to each peer within reach, over the control connections, and each
-//! answers with one message. Nobody waits for that but the caller.
+//! The queried host sends one request to each reachable peer over the control connections, and each replies with one
+//! message. Only the caller waits for the replies.
 //!
 //! ```text
 //!  '?' (1) | 0: question, 1: answer (1) | number of the survey (8) | the host as JSON, in an answer
 //!  '?' (1) | 2: hosts are shut out (1) | 0 (8) | who, and the new password, as JSON
 //! ```
 //!
-//! Invariant: questions cost the peer asked at most one look at itself a second, and each asker gets [`MAX_OPEN`] answers in
-//! that time, however many there are.
+//! Invariant: a peer builds its description at most once a second, and each requester gets [`MAX_OPEN`] replies in that
+//! time, however many requesters there are.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,14 +31,14 @@ const ANSWER: u8 = 1;
 pub(super) const REVOCATION: u8 = 2;
 /// The first release that answers.
 const SINCE: (u64, u64) = (0, 2);
-/// How long a description of this host is given out again.
+/// How long this host's description is cached.
 const CACHE_LIFETIME: Duration = Duration::from_secs(1);
-/// Surveys at a time; the oldest makes way.
+/// Concurrent surveys; the oldest is evicted.
 const MAX_OPEN: usize = 16;
 /// The most connections, targets, waiting containers and warnings in one description, so that it fits one message.
 const MAX_LISTED: usize = 512;
 
-/// Surveys under way, and what this host last said of itself.
+/// Surveys in progress, and this host's cached description.
 #[derive(Debug, Default)]
 pub(crate) struct Surveys {
     last: u64,
@@ -69,7 +69,7 @@ struct Open {
 }
 
 impl Node {
-    /// Asks all hosts within reach, this one included, what they say of themselves.
+    /// Asks all reachable hosts, including this one, for their descriptions.
     pub(super) fn survey(&mut self) -> Asked {
         let now = Instant::now();
         let us = self.config.name;
@@ -122,15 +122,15 @@ impl Node {
         }
     }
 
-    /// Takes a message of another host.
+    /// Handles a message from another host.
     pub(super) fn on_survey(&mut self, from: PeerName, body: &[u8]) {
         let Some((kind, number, text)) = parse(body) else {
-            return debug!(peer = %from, "a message that cannot be read");
+            return debug!(peer = %from, "malformed host message");
         };
         let now = Instant::now();
         match kind {
             QUESTION if !self.surveys.answers(from, now) => {
-                debug!(peer = %from, "that host asks too often");
+                debug!(peer = %from, "a peer sends survey requests too often");
             }
             QUESTION => {
                 let mut answer = header(ANSWER, number);
@@ -138,7 +138,7 @@ impl Node {
                 if serde_json::to_writer(&mut answer, &host).is_ok()
                     && let Err(error) = self.peer.router.send(from, answer, now)
                 {
-                    debug!(peer = %from, %error, "a question of that host is not answered");
+                    debug!(peer = %from, %error, "cannot answer a peer's survey request");
                 }
             }
             REVOCATION => self.on_revocation(from, text),
@@ -152,7 +152,7 @@ impl Node {
         };
         match serde_json::from_slice::<Host>(text) {
             Ok(host) if host.name == from => {
-                // It was written half of the time ago that question and answer took.
+                // Assume that the reply was written half a round trip ago.
                 let passed = millis(now.saturating_duration_since(open.begun)) / 2;
                 let written = unix_ms().saturating_sub(passed);
                 let ahead_ms = host
@@ -161,12 +161,12 @@ impl Node {
                     .saturating_sub(written.cast_signed());
                 let _ = open.answers.try_send(Host { ahead_ms, ..host });
             }
-            Ok(_) => debug!(peer = %from, "it answers for another host"),
-            Err(error) => debug!(peer = %from, %error, "an answer that cannot be read"),
+            Ok(_) => debug!(peer = %from, "a peer's survey reply describes another host"),
+            Err(error) => debug!(peer = %from, %error, "malformed survey reply"),
         }
     }
 
-    /// What this host says of itself.
+    /// This host's description.
     fn describe(&mut self, now: Instant) -> Host {
         let fresh = self.surveys.described.take();
         let fresh = fresh.filter(|(at, _)| now.saturating_duration_since(*at) < CACHE_LIFETIME);

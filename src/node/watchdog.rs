@@ -1,4 +1,4 @@
-//! How long the event loop is busy at a stretch: neighbours, names and commands wait that long for it.
+//! Measures how long each turn of the event loop takes, since neighbours, names and commands wait for it.
 
 use std::time::{Duration, Instant};
 
@@ -37,7 +37,7 @@ impl Turns {
     pub(super) fn end(&mut self, now: Instant) {
         let took = now.saturating_duration_since(self.begun);
         if took > SLOW_TURN {
-            warn!(?took, "the router was too busy to answer anybody");
+            warn!(?took, "the event loop was too busy to respond");
         }
         let over = now.saturating_duration_since(self.minute);
         if over >= MINUTE {

@@ -7,8 +7,7 @@ use weft_router::macs::bindings::BindingView;
 use weft_router::networks::Networks;
 use weft_wire::{Network, NetworkKey};
 
-/// Which networks addresses are in, as far as somebody registered them; for the resolver, which has names of
-/// all networks and clients that reach their own.
+/// The networks of registered addresses. The resolver has the names of all networks, but a client reaches only its own.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AddressNetworks {
     bindings: BindingView,

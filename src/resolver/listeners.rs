@@ -1,10 +1,10 @@
-//! Where the resolver listens, and keeping it so.
+//! Sets up and maintains the resolver's listeners.
 //!
-//! Usually it is a host of its own on each bridge and beside this host ([`Station`]), which nothing of this host
-//! can be in the way of. If this host has the address itself, because it was asked to listen there
-//! (`--dns-listen-address`) or because no network namespaces can be made, it listens as other programs do.
+//! Usually the resolver appears as a separate host on each bridge and next to this host ([`Station`]), so nothing on
+//! this host can conflict with it. If this host has the address itself, because of `--dns-listen-address` or because
+//! network namespaces cannot be created, it listens like any other program.
 //!
-//! Invariant: whatever somebody does to a link, an address or a rule is made good at the next look.
+//! Invariant: any outside change to a link, an address or a rule is repaired at the next check.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -26,7 +26,7 @@ use weft_wire::{MacAddr, NetworkKey};
 use super::StartError;
 use super::service::{Origin, Service, Sockets};
 
-/// Who is to reach the resolver.
+/// The clients that must be able to reach the resolver.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Reach {
     /// Each bridge of ours, and the network it is of.
@@ -37,19 +37,19 @@ pub(crate) struct Reach {
     pub(crate) pools: Vec<(IpAddr, u8)>,
 }
 
-/// What is to be done, with a number that tells it from what was to be done before.
+/// The desired state, numbered to distinguish it from earlier plans.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Plan {
     pub(super) number: u64,
     pub(super) reach: Reach,
 }
 
-/// How things are after a look.
+/// The result of a check.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    /// The plan it was.
+    /// The number of the plan that was checked.
     pub(super) number: u64,
-    /// What does not work, in words.
+    /// Messages about what does not work.
     pub(super) trouble: Vec<String>,
 }
 
@@ -57,13 +57,13 @@ pub(super) struct Found {
 pub(super) struct Places {
     means: Means,
     way: Way,
-    /// Addresses of this host where it listens beside that; none until it can.
+    /// Additional host addresses to listen on; `None` until listening succeeds.
     also: BTreeMap<SocketAddr, Option<JoinSet<()>>>,
-    /// Has questions to those at bridges answered beside the host, where no firewall of its own drops them.
+    /// Redirects queries for those addresses from the bridges, so that the host's firewall cannot drop them.
     redirection: Redirection,
 }
 
-/// What it takes to listen anywhere.
+/// Resources shared by all listeners.
 struct Means {
     service: Arc<Service>,
     netlink: Netlink,
@@ -90,7 +90,7 @@ struct Stations {
     untracked: Untracked,
 }
 
-/// A station and who serves it.
+/// A station and the tasks that serve it.
 struct Place {
     station: Station,
     network: Origin,
@@ -99,7 +99,7 @@ struct Place {
 }
 
 impl Places {
-    /// Finds out which way it is. To be called on the runtime that is to serve the sockets.
+    /// Determines how to listen. Call on the runtime that will serve the sockets.
     ///
     /// # Errors
     /// This host has the address, and it cannot be listened on.
@@ -137,7 +137,7 @@ impl Places {
         })
     }
 
-    /// Looks after all places until nobody wants them any more.
+    /// Maintains all listeners until the resolver is dropped.
     pub(super) async fn keep(
         mut self,
         mut plans: watch::Receiver<Plan>,
@@ -166,7 +166,7 @@ impl Places {
         }
     }
 
-    /// Brings everything into the state it should be in, and says what cannot be.
+    /// Reconciles all listeners and returns what failed.
     async fn look(&mut self, reach: &Reach) -> Vec<String> {
         let means = &self.means;
         let mut trouble = Vec::new();
@@ -276,7 +276,7 @@ impl Means {
         trouble
     }
 
-    /// Has the bridges have the address, and the answers find their way.
+    /// Keeps the address on the bridges, and the routes for replies.
     async fn keep_address(&self, reach: &Reach) -> Result<(), BridgeError> {
         let bridges: Vec<&str> = reach.bridges.keys().map(String::as_str).collect();
         let addr = self.address;
@@ -301,7 +301,7 @@ impl Means {
                 if place.station.is_reachable(&self.netlink).await {
                     continue;
                 }
-                info!("{askers} did not reach the resolver any more: it gets another link");
+                info!("{askers} could no longer reach the resolver: recreating its link");
                 places.remove(&side);
             }
             match self.open(side.clone(), network, reach.mac).await {
@@ -312,8 +312,8 @@ impl Means {
         trouble
     }
 
-    /// Makes a station and serves it. Containers cannot name a port, so it is there for them at the usual one,
-    /// whatever others were told.
+    /// Creates and serves a station. Containers cannot specify a port, so it always listens on the standard one,
+    /// whatever else is configured.
     async fn open(&self, side: Side, network: Origin, mac: MacAddr) -> anyhow::Result<Place> {
         let addr = self.address;
         let ports = self.listen.iter().map(SocketAddr::port).chain([PORT]);
@@ -345,7 +345,7 @@ fn sides(reach: &Reach) -> BTreeMap<Side, Origin> {
     bridges.chain(host).collect()
 }
 
-/// Who asks there, in words.
+/// A description of the clients on this side.
 fn askers(side: &Side) -> String {
     match side {
         Side::Host => "this host and containers on Docker's own bridges".to_owned(),

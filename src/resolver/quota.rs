@@ -1,11 +1,10 @@
-//! A bound on what clients have under way: in total, and lower for each of them, so that the greediest
-//! leaves room for the others.
+//! Limits clients' outstanding work: in total, and more tightly per client, so that the greediest leaves room for the
+//! others.
 //!
-//! One too many takes the place of the oldest, if that has had its time. So a client whose queries wait for a
-//! server that is silent still gets others answered; and behind one address may be many containers, where
-//! Docker translates theirs.
+//! When full, a newcomer evicts the oldest entry if that has had its time. So a client whose queries wait for a silent
+//! server still gets others answered. With Docker's NAT, many containers may also share one address.
 //!
-//! Invariant: what is inside are the [`Place`]s that exist, less those that were lost.
+//! Invariant: the entries are exactly the existing [`Place`]s that have not been evicted.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -14,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-/// The bound and who is inside it.
+/// The limit and its current entries.
 #[derive(Debug)]
 pub(super) struct Quota {
     most: usize,
@@ -48,8 +47,8 @@ impl Quota {
         }
     }
 
-    /// A place for one thing more of this client, given back when it is dropped; none if there is no
-    /// room, and nobody who has had a place for long enough.
+    /// Reserves a slot for this client, released on drop; `None` if there is no room and no entry is old enough to
+    /// evict.
     pub(super) fn enter(&self, client: IpAddr, now: Instant) -> Option<Place> {
         let mut inside = lock(&self.inside);
         let is_own = |taken: &Taken| taken.client == client;
@@ -84,7 +83,7 @@ impl Quota {
     }
 }
 
-/// Room taken by one thing of one client.
+/// One slot held by a client.
 #[derive(Debug)]
 pub(super) struct Place {
     number: u64,
@@ -99,7 +98,7 @@ impl Place {
         self.client
     }
 
-    /// Waits until somebody else has the place. To be called once.
+    /// Waits until this slot is evicted. Call only once.
     pub(super) async fn lost(&mut self) {
         // Nothing is ever sent: the other half is dropped.
         let _ = (&mut self.held).await;
@@ -113,7 +112,7 @@ impl Drop for Place {
     }
 }
 
-/// What is inside is whole between any two statements that could panic, so a poisoned lock is none.
+/// The data is consistent wherever a panic could occur, so poisoning is ignored.
 fn lock(inside: &Mutex<Inside>) -> MutexGuard<'_, Inside> {
     inside.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,5 +1,4 @@
-//! Serving sockets: every question that comes in by one is answered or passed on, and none takes the
-//! service from others.
+//! Serves the DNS sockets: every query is answered or forwarded, and no client can starve the others.
 
 use std::fmt;
 use std::io;
@@ -41,7 +40,7 @@ pub(super) struct Service {
     pub(super) counters: Counters,
 }
 
-/// The network by whose bridge a question came in; none if it came from the host, or by way of it.
+/// The network whose bridge a query arrived on; `None` if it came from or through the host.
 pub(super) type Origin = Option<Arc<NetworkKey>>;
 
 impl Service {
@@ -83,7 +82,7 @@ impl Service {
         Ok(())
     }
 
-    /// What becomes of a query. The one place that knows both the names and who asks.
+    /// Decides how to handle a query. The only place that knows both the names and the client.
     fn answer(&self, query: &[u8], transport: Transport, origin: &Origin) -> Answer {
         let table = self.table.load();
         let view = View {
@@ -127,7 +126,7 @@ impl Service {
     }
 
     fn overload(&self, query: &[u8], client: IpAddr) -> Option<Vec<u8>> {
-        debug!(%client, "too many queries wait for upstream servers: one is given up");
+        debug!(%client, "too many queries are waiting for upstream servers: dropping one");
         self.counters.add(Outcome::Overload);
         failure(query)
     }
@@ -149,8 +148,8 @@ pub(super) struct Sockets {
 }
 
 impl Sockets {
-    /// For what comes in by one link or by any. Of those that would take a packet the kernel prefers the one
-    /// made last, so those of bridges come after the others.
+    /// Opens sockets on one link or on all. Among matching sockets the kernel prefers the newest, so those of bridges
+    /// are opened last.
     pub(super) fn open(address: SocketAddr, link: Option<&str>) -> Result<Self, StartError> {
         let failed = |transport| {
             move |source| StartError::Bind {
@@ -322,11 +321,10 @@ pub(super) const MAX_FLIGHTS: usize = 256;
 const BACKLOG: i32 = 64;
 /// Open connections of clients.
 pub(super) const MAX_CONNECTIONS: usize = 64;
-/// So many clients have room beside each other, however greedy they are.
+/// This many clients fit at once, however greedy they are.
 pub(super) const SHARES: usize = 8;
 /// How long a connection may rest before its next query, and how long a query or a reply may take on
 /// it (RFC 7766 §6.2.3 leaves it to the server).
 const IDLE: Duration = Duration::from_secs(10);
-/// Rest after an error of a socket, so that one that lasts (no file descriptors left) is not asked for
-/// again and again.
+/// The pause after a socket error, so that a persistent one (no file descriptors left) does not cause a busy loop.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);

@@ -1,11 +1,10 @@
-//! The servers that know the rest of the world: which they are, and asking them.
+//! The upstream DNS servers: finding and querying them.
 //!
-//! They are those that the host itself asks, and are read again and again, since networks and their
-//! servers change. The first gets a head start, then the next is asked too, and so on; the first answer
-//! of any is passed on unchanged, an error only if none has an answer. That there is no such name waits for
-//! the servers before, which may know names of their own. Nothing is cached.
+//! They are the host's own servers, reread regularly since networks change. The first gets a head start, then the next
+//! is queried too, and so on. The first answer is relayed unchanged, and an error only if no server answers. An
+//! NXDOMAIN waits for earlier servers, which may know private names. Nothing is cached.
 //!
-//! Invariant: none of our own addresses is among them, so that no query goes round in a circle.
+//! Invariant: none of our own addresses is among them, so queries cannot loop.
 
 mod exchange;
 mod flights;
@@ -39,7 +38,7 @@ pub(super) struct Upstream {
     time_limit: Duration,
     list: Mutex<List>,
     silence: Arc<Mutex<Silence>>,
-    /// Room for sockets, so that silent servers do not use up what files the process may open.
+    /// Limits sockets, so that silent servers do not exhaust the process's file descriptors.
     sockets: Arc<Semaphore>,
 }
 
@@ -119,7 +118,7 @@ impl Upstream {
                 let (from, reply) = tokio::select! {
                     Some(done) = flights.next() => done,
                     () = &mut head_start, if !last => {
-                        debug!(%server, "no reply from this upstream server yet: the next is asked too");
+                        debug!(%server, "no reply from this upstream server yet: also querying the next");
                         self.silence(|silence| silence.note(server, Instant::now()));
                         break;
                     }
@@ -171,7 +170,7 @@ impl Upstream {
     }
 }
 
-/// What a server says there is not, another one before it may have: its answer, if it comes in time.
+/// After an NXDOMAIN, waits for the earlier servers, which may know the name; returns their answer if it is in time.
 async fn confirm(denial: Vec<u8>, from: usize, mut flights: Flights, begun: Instant) -> Vec<u8> {
     let mut end = std::pin::pin!(sleep_until((begun + DENIAL_DELAY).into()));
     while flights.is_waiting_before(from) {
@@ -186,7 +185,7 @@ async fn confirm(denial: Vec<u8>, from: usize, mut flights: Flights, begun: Inst
     denial
 }
 
-/// Where no file can be read it is as if one was empty, as for the C libraries.
+/// If no file is readable, acts as if it were empty, as the C libraries do.
 fn read(files: &[PathBuf], own: &[SocketAddr], now: Instant) -> List {
     let text = files.iter().find_map(|file| {
         let mut text = Vec::new();
@@ -223,7 +222,7 @@ fn is_own(server: SocketAddr, own: SocketAddr) -> bool {
     server.port() == own.port() && (server.ip() == own.ip() || anywhere || everywhere())
 }
 
-/// Whether an address is this host's: then the kernel sends from it what goes to it.
+/// Whether an address is local: the kernel then uses it as the source for packets sent to it.
 fn is_here(addr: IpAddr) -> bool {
     let any = exchange::any(addr);
     let source = UdpSocket::bind((any, 0)).and_then(|socket| {
@@ -233,8 +232,8 @@ fn is_here(addr: IpAddr) -> bool {
     addr.is_loopback() || addr.is_unspecified() || source.is_ok_and(|source| source.ip() == addr)
 }
 
-/// How long after a question a server's word that there is no such name waits for those before it: longer than a datagram
-/// that is sent a second time takes, and within the four seconds of Docker's resolver.
+/// How long after a query an NXDOMAIN waits for earlier servers: longer than a retransmission takes, and within the
+/// four seconds of Docker's resolver.
 const DENIAL_DELAY: Duration = Duration::from_secs(2);
 /// How often the file is read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);

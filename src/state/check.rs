@@ -1,4 +1,4 @@
-//! Finds what is invalid in a state, and which changes of it are dangerous.
+//! Finds invalid data in a state, and dangerous changes to it.
 //!
 //! At a start the router ignores much of what is invalid. Here somebody can correct it.
 

@@ -1,4 +1,4 @@
-//! `weft state`: the state file for people, to be read and, while the router is stopped, to be changed.
+//! `weft state`: shows the state file in readable form and, while the router is stopped, edits it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -103,7 +103,7 @@ fn edit(dir: &Path, output: &mut Output) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The state that somebody makes of the one before, or of a text that is none; `None` if they leave it as it is.
+/// Lets the user edit the previous state or an invalid text; `None` if they leave it unchanged.
 fn edited(
     text: String,
     before: Option<&State>,
@@ -157,7 +157,7 @@ fn is_meant(before: Option<&State>, after: &State, output: &mut Output) -> bool 
     dangers.is_empty() || editor::agrees("Write it all the same?", false)
 }
 
-/// What peers are called: by the router if it runs, else as far as it is kept.
+/// The peers' nicknames: from the router if it is running, or else from the state.
 fn nicknames(state: &State, socket: &Path) -> Nicknames {
     let mut nicknames = nicknames_kept(state);
     let client = Client::new(socket);

@@ -1,6 +1,6 @@
-//! The text that `weft state` shows and edits, and the state that it makes.
+//! Converts between the state and the text that `weft state` shows and edits.
 //!
-//! Invariant: an unchanged text makes the state that it was made from, whatever was left out.
+//! Invariant: an unchanged text parses back to the original state, whatever was left out.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The editor of whoever edits the state, and questions to them.
+//! Runs the user's editor and asks for confirmation.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write};
@@ -7,14 +7,14 @@ use std::process::Command;
 
 use anyhow::{Context, bail};
 
-/// Where people say which editor is theirs, the first that is set.
+/// The variables that name the editor; the first that is set wins.
 const VARIABLES: [&str; 2] = ["VISUAL", "EDITOR"];
-/// What there may be if they do not say.
+/// The fallback if none is set.
 const ANY: &str = "for each in editor vi nano; do command -v $each >/dev/null && exec $each \"$1\"; done; exit 127";
-/// What a shell ends with that does not find the command.
+/// A shell's exit code for a command that was not found.
 const NOT_FOUND: i32 = 127;
 
-/// What becomes of a text in the editor. Nobody else can read it meanwhile, and what an editor leaves beside it goes.
+/// Returns the text as edited. Other users cannot read it meanwhile, and the editor's leftover files are removed.
 ///
 /// # Errors
 /// There is no editor, it ended with an error, or the text cannot be handed over.

@@ -1,7 +1,7 @@
-//! How this host was launched last, for a launch that leaves something out: whoever upgrades by hand does so in a new shell,
-//! without the variables of the first one.
+//! The settings of the last launch, to detect a launch that omits some: a manual upgrade usually runs in a new shell,
+//! without the original variables.
 //!
-//! It is a file of its own, since the release before would refuse a state file with more in it.
+//! They are in a separate file, since the previous release would reject a state file with extra fields.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Files that root alone may read, replaced whole or not at all.
+//! Root-only files, replaced atomically.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -23,10 +23,10 @@ pub(crate) fn save(dir: &Path, fresh: &str, name: &str, value: &impl Serialize) 
     replace(&File::open(dir)?, fresh, name, &serde_json::to_vec(value)?)
 }
 
-/// Replaces a file of a directory, by way of `fresh` beside it. On the disk it is once the directory is synced.
+/// Replaces a file in a directory via the temporary file `fresh`. It is durable once the directory is synced.
 pub(crate) fn replace(dir: &File, fresh: &str, name: &str, text: &[u8]) -> io::Result<()> {
     let fresh = within(dir, fresh);
-    // One that a crash left may be anybody's to read.
+    // A file left by a crash may be world-readable.
     remove_if_present(&fresh)?;
     let mut file = File::options()
         .create_new(true)
@@ -38,7 +38,7 @@ pub(crate) fn replace(dir: &File, fresh: &str, name: &str, text: &[u8]) -> io::R
     fs::rename(&fresh, within(dir, name))
 }
 
-/// A file in a directory that is open, wherever that is by now.
+/// The path of a file in an open directory, even if that has moved.
 pub(super) fn within(dir: &File, name: &str) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}/{name}", dir.as_raw_fd()))
 }

@@ -1,4 +1,4 @@
-//! The state directory: held by one process, written whole, and followed when somebody moves things about.
+//! The state directory: locked by one process, written atomically, and tracked if it is moved.
 //!
 //! Every write goes to a new file beside the old one, is flushed to the disk and then renamed over it, so a
 //! crash leaves either the old or the new state, whole. The directory is kept open and used by its
@@ -21,15 +21,15 @@ use super::private_file::{self, within};
 use super::{FORMAT, State};
 
 const FILE: &str = "state.json";
-/// What is being written; nobody else writes here, so one name does.
+/// The temporary file; there are no other writers, so one name is enough.
 const FRESH: &str = ".state.new";
 const LOCK: &str = "lock";
-/// How the file of a state begins that was another machine's.
+/// The file name prefix of a state that was another machine's.
 const SET_ASIDE: &str = "cloned-";
-/// The same of one from before it was edited.
+/// The file name prefix of a backup made before an edit.
 const COPY: &str = "before-edit-";
 
-/// Why the state cannot be had.
+/// Why the state is unavailable.
 #[derive(Debug, Error)]
 pub(crate) enum StateError {
     /// The directory or file cannot be used.
@@ -68,7 +68,7 @@ pub(crate) enum StateError {
     },
 }
 
-/// Where the directory is that we hold, as seen from its path.
+/// Whether the directory that we hold is still at its path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
     /// Where it was.
@@ -87,8 +87,7 @@ pub(crate) struct Store {
     _lock: File,
 }
 
-/// Makes a directory for root alone. One that is there already is not ours to restrict; each file in it is
-/// for root alone all the same.
+/// Creates a root-only directory. An existing one keeps its permissions; each file in it is root-only anyway.
 ///
 /// # Errors
 /// [`StateError::Io`]: it cannot be made.
@@ -147,10 +146,10 @@ impl Store {
         Ok(Some(state))
     }
 
-    /// What the file says, be it a state or not; `None` if there is none.
+    /// The file's contents, valid or not; `None` if it does not exist.
     ///
     /// # Errors
-    /// [`StateError::Damaged`] if it is not text, or may be anybody's.
+    /// [`StateError::Damaged`] if it is not text, or another user may have planted it.
     pub(super) fn text(&self) -> Result<Option<String>, StateError> {
         text(&self.dir, &self.path)
     }
@@ -225,13 +224,13 @@ impl Store {
         replaced
             .and_then(|()| self.dir.sync_all())
             .inspect_err(|_| {
-                // What was written of it takes room that is needed.
+                // The partial file takes up needed space.
                 let _ = fs::remove_file(within(&self.dir, FRESH));
             })
     }
 }
 
-/// What the state file of a directory says, whoever holds that; `None` if there is none.
+/// The contents of a directory's state file, even if it is locked; `None` if there is none.
 ///
 /// # Errors
 /// As [`Store::text`].
@@ -259,14 +258,14 @@ fn text(dir: &File, path: &Path) -> Result<Option<String>, StateError> {
     Ok(Some(decoded(&bytes)))
 }
 
-/// Whether the state may be anybody's: in a directory where all may write, such as `/tmp`, it must be ours.
+/// Whether another user may have planted the state: in a world-writable directory such as `/tmp`, it must be ours.
 fn is_planted(dir: &File) -> bool {
     let is_open = |dir: Metadata| dir.mode() & 0o002 != 0;
     let owner = |path: PathBuf| fs::metadata(path).map(|found| found.uid()).ok();
     dir.metadata().is_ok_and(is_open) && owner(within(dir, FILE)) != owner("/proc/self".into())
 }
 
-/// The state that a text is, which is or will be the file of a directory.
+/// Parses the current or future contents of a directory's state file.
 ///
 /// # Errors
 /// [`StateError::Damaged`], [`StateError::Format`]

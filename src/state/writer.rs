@@ -1,9 +1,8 @@
 //! The thread that writes the state to the disk, and may wait for it; the event loop never does.
 //!
-//! It has the whole state and is told what is otherwise, so the loop pays for a change only. One job is under
-//! way at a time: what changes meanwhile is the next one, however much that is. It also looks after what
-//! it wrote: a file or directory that somebody deleted is put back, and one that something was mounted over
-//! is told of.
+//! It holds the whole state and receives only changes, so the loop pays only for those. One job runs at a time; all
+//! changes made meanwhile form the next one. It also watches what it wrote: it recreates a deleted file or directory,
+//! and reports one that was mounted over.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,7 +20,7 @@ use super::store::{Place, Store};
 use super::{NameState, PoolState, State};
 use crate::machine_identity::{Machine, Verdict};
 
-/// How often it is looked whether all is where it was.
+/// How often to check that the file and directory are still in place.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// What has changed since the state that the writer has.
@@ -35,7 +34,7 @@ pub(crate) struct Changes {
     pub(crate) rest: Option<State>,
 }
 
-/// What the writer has to say.
+/// A report from the writer.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// A job is done: all changes are on the disk, or none are, and why.
@@ -46,7 +45,7 @@ pub(crate) enum Outcome {
     AnotherMachine,
 }
 
-/// The way to the thread.
+/// A handle to the writer thread.
 #[derive(Debug)]
 pub(crate) struct Writer {
     jobs: mpsc::Sender<Changes>,
@@ -72,19 +71,19 @@ impl Writer {
         Ok(Self { jobs, outcomes })
     }
 
-    /// Has changes written. There may be one such job at a time; its [`Outcome::Done`] ends it.
+    /// Submits changes for writing. Only one job may run at a time; its [`Outcome::Done`] ends it.
     pub(crate) fn write(&self, changes: Changes) {
         // The thread ends after us.
         let _ = self.jobs.send(changes);
     }
 
-    /// What it says next.
+    /// The writer's next report.
     pub(crate) async fn outcome(&mut self) -> Option<Outcome> {
         self.outcomes.recv().await
     }
 }
 
-/// What the thread has.
+/// The thread's state.
 struct Keeper {
     store: Store,
     state: State,
@@ -141,8 +140,8 @@ impl Keeper {
         }
     }
 
-    /// Goes on where the next start will look, if our directory is not there any more. Another one that has
-    /// a state is never written to.
+    /// If our directory is gone, continues at the path that the next start will use. Another directory that has a state
+    /// is never written to.
     fn follow(&mut self) {
         match self.store.place() {
             Place::Here => {}
@@ -166,7 +165,7 @@ impl Keeper {
         }
     }
 
-    /// What is to be done while nothing changes.
+    /// Periodic checks while nothing changes.
     fn look_after(&mut self) {
         if !self.store.has_state() {
             match self.store.save(&self.state) {

@@ -33,7 +33,7 @@ enum State {
         asked: Instant,
         newest_first: VecDeque<FlowRecord>,
     },
-    /// Told to the next who asks; the request after that starts another watch.
+    /// Reported to the next request; the one after that starts a new watch.
     Failed(String),
 }
 

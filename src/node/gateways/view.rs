@@ -1,4 +1,4 @@
-//! How gateways do, for people: who carries them, and what is wrong.
+//! Gateway status for operators: which host carries each, and what is wrong.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::Node;
 use crate::event::{GatewayState, GatewayView};
 
 impl Node {
-    /// All that questions about gateways are answered from.
+    /// A snapshot for answering queries about gateways.
     pub(in crate::node) fn gateway_view(&self) -> GatewayView {
         let all = self.gateways.shared.objects();
         let state = |(gateway, since): (&Arc<Gateway>, u64)| GatewayState {
@@ -57,7 +57,7 @@ impl Node {
         if !is_carried {
             trouble.push("no host carries it".to_owned());
         }
-        // Of any host, most need not be able to.
+        // If any host may carry it, most do not need to be able to.
         if !is_carried || !spec.hosts.is_empty() {
             let own = self.gateways.local_gateways.get(&spec.name);
             let own = own.and_then(|local_gateway| local_gateway.trouble.clone());
@@ -86,7 +86,7 @@ impl Node {
         trouble
     }
 
-    /// What somebody should look at, of all gateways.
+    /// Warnings about all gateways.
     pub(in crate::node) fn gateway_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for gateway in self.gateways.all() {

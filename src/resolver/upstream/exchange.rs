@@ -1,4 +1,4 @@
-//! Asking one server, and what its reply is worth.
+//! Queries one server and ranks its reply.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -42,7 +42,7 @@ async fn by_datagram(query: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
     }
 }
 
-/// No address in particular, of the family of this one.
+/// The unspecified address of the same family.
 pub(super) fn any(addr: IpAddr) -> IpAddr {
     if addr.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
@@ -70,14 +70,14 @@ fn is_reply(bytes: &[u8], query: &[u8]) -> bool {
     bytes.len() >= HEADER && response && id(bytes) == id(query)
 }
 
-/// What a reply is good for, the least first.
+/// How useful a reply is, from least to most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Worth {
     /// The server does not serve us, or not this name.
     Refusal,
     /// It tried and could not.
     Failure,
-    /// It did not understand the query; the client may ask in simpler words.
+    /// It did not understand the query; the client may retry with a simpler one.
     Misunderstanding,
     /// There is no such name.
     Denial,
@@ -86,7 +86,7 @@ pub(super) enum Worth {
 }
 
 impl Worth {
-    /// As the C libraries judge: whatever is no answer may be had from the next server.
+    /// Ranks a reply as the C libraries do: anything but an answer is a reason to try the next server.
     pub(super) fn of(reply: &[u8]) -> Self {
         let Some([_, _, flags, more, _, _, answers @ .., _, _, _, _]) =
             reply.first_chunk::<HEADER>()
@@ -94,7 +94,7 @@ impl Worth {
             return Self::Refusal;
         };
         match more & 15 {
-            // Neither knows the answer nor looks for it: a server of other names.
+            // Neither authoritative nor recursive: a server for other zones.
             NO_ERROR
                 if *answers == [0, 0] && flags & AUTHORITATIVE == 0 && more & RECURSIVE == 0 =>
             {

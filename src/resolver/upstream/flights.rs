@@ -1,7 +1,7 @@
-//! The servers that one question is under way to.
+//! The servers to which one query is in flight.
 //!
-//! When the client has its answer, those that have not replied yet are listened to for a while, one question for each:
-//! so a server that is slow, or is back, is known to be there.
+//! After the client has its answer, we keep listening for a while to servers that have not replied, for one query each.
+//! That shows when a server is merely slow or has come back.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::silence::Silence;
 
-/// One question, by the places of the servers in their order.
+/// One query, indexed by each server's position in the list.
 pub(super) struct Flights {
     replies: JoinSet<(usize, Option<Vec<u8>>)>,
     waiting: BTreeMap<usize, (SocketAddr, AbortHandle)>,
@@ -49,13 +49,13 @@ impl Flights {
 
     /// The next reply, or that a server gave none; nothing once all are done.
     pub(super) async fn next(&mut self) -> Option<(usize, Option<Vec<u8>>)> {
-        // Nobody ends a task but we, when nobody waits any more.
+        // Only we abort tasks, and only once nobody is waiting.
         let done = self.replies.join_next().await?.ok()?;
         self.waiting.remove(&done.0);
         Some(done)
     }
 
-    /// Whether a server before this place may still reply. One that let a whole question pass is not waited for.
+    /// Whether an earlier server may still reply. One that timed out on a whole query is not waited for.
     pub(super) fn is_waiting_before(&self, place: usize) -> bool {
         let silence = lock(&self.silence);
         let mut before = self.waiting.range(..place);

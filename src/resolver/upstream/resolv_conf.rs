@@ -52,7 +52,7 @@ fn server(word: &str) -> Option<SocketAddr> {
     // An address is never looked up, only its link is; that one may be missing now and there later.
     let scoped = || (word, PORT).to_socket_addrs().ok()?.next();
     let scoped = (plain != word).then(scoped).flatten();
-    // An IPv4 address in the clothes of IPv6 is that IPv4 address.
+    // An IPv4-mapped IPv6 address counts as its IPv4 address.
     Some(scoped.unwrap_or_else(|| SocketAddr::new(IpAddr::V6(addr).to_canonical(), PORT)))
 }
 

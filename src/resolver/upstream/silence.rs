@@ -13,9 +13,9 @@ use tokio::task::AbortHandle;
 #[derive(Debug, Default)]
 pub(super) struct Silence {
     silent: HashMap<SocketAddr, Silent>,
-    /// Those that let a whole question pass, and have not replied since.
+    /// Servers that timed out on a whole query and have not replied since.
     given_up: HashSet<SocketAddr>,
-    /// Questions that nobody waits for any more but we.
+    /// Queries that only we are still waiting for.
     late: HashMap<SocketAddr, AbortHandle>,
 }
 
@@ -57,7 +57,7 @@ impl Silence {
         self.given_up.remove(&server);
     }
 
-    /// It did not reply in all the time that a server has.
+    /// The server did not reply within its full timeout.
     pub(super) fn give_up(&mut self, server: SocketAddr) {
         self.given_up.insert(server);
     }
@@ -67,7 +67,7 @@ impl Silence {
         self.given_up.contains(&server)
     }
 
-    /// Lets a question go on whose answer comes too late for its client. If there is one to this server already, it is handed
+    /// Keeps a query running after its client has been answered. If this server already has one, the task is handed
     /// back.
     pub(super) fn listen(&mut self, server: SocketAddr, task: AbortHandle) -> Option<AbortHandle> {
         self.late.retain(|_, task| !task.is_finished());
@@ -80,12 +80,11 @@ impl Silence {
 
 /// Below the second that impatient clients wait, and more than most answers take.
 const HEAD_START: Duration = Duration::from_millis(700);
-/// When the last of many servers is asked at the latest, so that its answer comes within the four seconds
-/// of Docker's resolver.
+/// The latest time to query the last server, so that its answer arrives within the four seconds of Docker's resolver.
 const ALL_ASKED: Duration = Duration::from_millis(2100);
 /// How often a head start is halved: what is left is enough for a server nearby that is back.
 const MOST_HALVINGS: u32 = 4;
-/// Then a server that was silent gets all its time again, in case it is back and slow.
+/// After this time a silent server gets its full head start again, in case it is back but slow.
 const FORGOTTEN: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
