@@ -1,30 +1,30 @@
-//! Where the API server is and who we are there, as every pod of a cluster is told.
+//! The API server's address and the service account's credentials, as provided to every pod.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-/// A server, and the files of the service account that asks it.
+/// An API server and the service account files used to access it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Account {
     /// Its name or address, IPv6 without brackets.
     pub host: String,
     /// Its TCP port.
     pub port: u16,
-    /// The folder that has `token` and `ca.crt`. Both are read whenever they are used, since they are replaced.
+    /// The directory with `token` and `ca.crt`. Both are reread on every use, because they are rotated.
     pub files: PathBuf,
 }
 
-/// Why it is not known where the API server is.
+/// Why the API server's address is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum AccountError {
-    /// A variable that every pod has.
+    /// A variable that every pod should have is not set.
     #[error(
         "{0} is not set: run weft in a pod, or set KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT to where the API server is"
     )]
     Missing(&'static str),
-    /// It is no port.
+    /// The port is invalid.
     #[error("KUBERNETES_SERVICE_PORT is {0:?}, which is no port")]
     Port(String),
 }
@@ -33,10 +33,10 @@ impl Account {
     /// Where every container has its service account.
     pub const FILES: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-    /// What the environment says, which `variable` reads.
+    /// Reads the server's address from the environment, using `variable`.
     ///
     /// # Errors
-    /// A variable is missing, or makes no sense.
+    /// A variable is missing or invalid.
     pub fn new(
         files: &Path,
         variable: impl Fn(&str) -> Option<String>,
@@ -55,7 +55,7 @@ impl Account {
         })
     }
 
-    /// The server as a URL has it.
+    /// The server's host and port in URL form.
     pub(crate) fn authority(&self) -> String {
         let (host, port) = (&self.host, self.port);
         match host.parse() {

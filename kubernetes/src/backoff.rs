@@ -10,8 +10,8 @@ const WAITS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10
 pub(crate) struct Backoff(u32);
 
 impl Backoff {
-    /// One more failure: how long to wait now, twice as long as the last time. Of that, `random` takes off up to half, so
-    /// that a thousand nodes do not come back at once.
+    /// Records a failure and returns the delay, which doubles each time. `random` subtracts up to half as jitter, so
+    /// that a thousand nodes do not retry at once.
     pub(crate) fn next(&mut self, random: u32) -> Duration {
         let [first, longest] = WAITS;
         let whole = first.saturating_mul(1 << self.0.min(16)).min(longest);

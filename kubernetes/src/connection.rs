@@ -37,16 +37,16 @@ const CONNECT: Duration = Duration::from_secs(5);
 const ANSWER: Duration = Duration::from_secs(30);
 /// Timeout for the body of a response.
 const BODY: Duration = Duration::from_secs(120);
-/// A connection that is silent for so long is probed, and so often, so that a host that died is noticed.
+/// TCP keepalive idle time and probe interval, to detect a dead host.
 const PROBES: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(5)];
 /// How long sent data may stay unacknowledged before the connection counts as dead.
 const DEAD: Duration = Duration::from_secs(20);
-/// Bytes of the longest answer but for watches, with all its pages: ten thousand nodes fit.
+/// Maximum size in bytes of a non-watch response, across all pages; enough for ten thousand nodes.
 pub(crate) const MAX_ANSWER: usize = 256 << 20;
-/// The most bytes of an explanation.
+/// Maximum size in bytes of an error response.
 const MAX_STATUS: usize = 64 << 10;
 
-/// An API server to ask. Making one opens nothing.
+/// A client for an API server. Creating one opens no connection.
 #[derive(Debug, Clone)]
 pub struct Client(Arc<Account>);
 
@@ -102,7 +102,7 @@ impl Client {
             .await
             .map_err(|error| unreachable(error.to_string()))?;
         let driver = tokio::spawn(async move {
-            // Whoever waits for an answer hears of it.
+            // The caller waiting for a response gets the error.
             let _ = driver.await;
         });
         Ok(Connection {
@@ -112,7 +112,7 @@ impl Client {
         })
     }
 
-    /// The secret by which the server knows us.
+    /// The token that authenticates us to the server.
     fn token(&self) -> Result<HeaderValue, ApiError> {
         let file = self.0.files.join("token");
         let token = fs::read_to_string(&file).map_err(|error| ApiError::file(&file, error))?;
@@ -123,7 +123,7 @@ impl Client {
     }
 }
 
-/// One connection, for one question after the other.
+/// A connection for sequential requests.
 #[derive(Debug)]
 pub(crate) struct Connection {
     client: Client,
@@ -138,7 +138,7 @@ impl Drop for Connection {
 }
 
 impl Connection {
-    /// Asks; the answer has begun well when this returns.
+    /// Sends a request and returns the body once a successful response header arrives.
     pub(crate) async fn ask(&mut self, path: &str) -> Result<Incoming, ApiError> {
         let broken = |error: hyper::Error| ApiError::Broken(cause(&error));
         let request = Request::get(path)
@@ -174,7 +174,7 @@ impl Connection {
     }
 }
 
-/// An answer to its end, if that comes within so many bytes.
+/// Reads a whole response body of at most `room` bytes.
 pub(crate) async fn whole(answer: Incoming, room: usize) -> Result<Bytes, ApiError> {
     let body = Limited::new(answer, room).collect();
     let body = timeout(BODY, body).await;
@@ -198,7 +198,7 @@ pub(crate) fn cause(error: &dyn std::error::Error) -> String {
     cause.to_string()
 }
 
-/// What trusts the certificates that this authority signed, and no others.
+/// A TLS configuration that trusts only certificates signed by this CA.
 fn trusting(file: &Path) -> Result<Arc<ClientConfig>, Box<dyn std::error::Error + Send + Sync>> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(&fs::read(file)?) {

@@ -1,4 +1,4 @@
-//! How far a kind of objects is known, and what to ask next.
+//! Tracks the last seen version of one kind of object, and decides the next request.
 //!
 //! ```text
 //!   List(Any) ──▶ Watch ──▶ Watch ──▶ …            each from the version that was heard last
@@ -10,7 +10,7 @@
 //!              List(Latest) ──▶ Watch
 //! ```
 //!
-//! The first two lists come from the server's memory, which many hosts may ask at once; the last one from its database.
+//! The first two lists come from the server's cache, which many hosts can query at once; the last from its database.
 
 use std::time::Duration;
 
@@ -21,15 +21,15 @@ use crate::error::{ApiError, Status};
 use crate::objects::Object;
 use crate::update::Update;
 
-/// How many objects of the database are asked for at a time.
+/// Page size, in objects, for lists from the database.
 const PAGE: u32 = 500;
 
-/// What is known, and what comes next.
+/// The last seen version and the next request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cursor {
-    /// What each query begins with, such as `fieldSelector=…&`; may be empty.
+    /// The prefix of each query, such as `fieldSelector=…&`; may be empty.
     filter: String,
-    /// The version that was heard last.
+    /// The last version received.
     version: String,
     next: Next,
 }
@@ -40,23 +40,23 @@ enum Next {
     Watch,
 }
 
-/// Which state of the objects will do.
+/// How fresh a list must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Which {
-    /// Any that the server has at hand.
+    /// Any version that the server has cached.
     Any,
-    /// One that is not older than what is known.
+    /// No older than the last version received.
     NotBefore,
-    /// The present one.
+    /// The current version.
     Latest,
 }
 
-/// What to ask, as the query of a URL.
+/// The next request, as a URL query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Question {
-    /// All objects, by pages if the answer names a next one.
+    /// List all objects, following pages if there are several.
     List(String),
-    /// What happens to them from now on.
+    /// Watch for changes from now on.
     Watch(String),
 }
 
@@ -96,7 +96,7 @@ impl Cursor {
         }
     }
 
-    /// What to ask next. The server is to end a watch after `timeout`.
+    /// The next request. It asks the server to end a watch after `timeout`.
     pub(crate) fn question(&self, timeout: Duration) -> Question {
         let (filter, version) = (&self.filter, &self.version);
         match self.next {
@@ -112,18 +112,18 @@ impl Cursor {
         }
     }
 
-    /// The question for the next page, which names no version.
+    /// The query for the next page, which carries no version.
     pub(crate) fn next_page(&self, next: &str) -> String {
         format!("{}limit={PAGE}&continue={next}", self.filter)
     }
 
-    /// All objects are known, as of the last page.
+    /// Records a completed list, at the version of its last page.
     pub(crate) fn listed(&mut self, page: &PageMetadata) {
         self.version.clone_from(&page.resource_version);
         self.next = Next::Watch;
     }
 
-    /// Takes a line of a watch; what it means, if that is news.
+    /// Processes one line of a watch and returns its update, if any.
     ///
     /// # Errors
     /// The watch is over.
@@ -138,7 +138,7 @@ impl Cursor {
                 let status = code;
                 return Err(ApiError::Refused { status, message });
             }
-            // A bookmark has a version and nothing else; so has whatever is added later.
+            // A bookmark carries only a version; event types added in future are treated the same way.
             _ => {
                 if let Some(version) = object.pointer("/metadata/resourceVersion") {
                     self.advance(version.as_str().unwrap_or_default());
@@ -157,7 +157,7 @@ impl Cursor {
         }
     }
 
-    /// The last question led to nothing. Where the version may be why, all is listed again.
+    /// Handles a failed request. Relists if the version may be the cause.
     pub(crate) fn failed(&mut self, error: &ApiError) {
         let status = match error {
             ApiError::Refused { status, .. } => *status,
@@ -169,7 +169,7 @@ impl Cursor {
             | ApiError::Silent(_) => return,
         };
         self.next = match (&self.next, status) {
-            // Who asks, and how often, has nothing to do with versions.
+            // Authorization and rate limits have nothing to do with versions.
             (next, 401 | 403 | 429 | 503) => next.clone(),
             (Next::Watch, _) => Next::List(Which::NotBefore),
             (Next::List(_), _) => Next::List(Which::Latest),

@@ -1,4 +1,4 @@
-//! Why an API server does not tell what is asked, and what to do about it.
+//! API request errors and their remedies.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use thiserror::Error;
 /// What went wrong with a request.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ApiError {
-    /// Without the file nobody can be asked.
+    /// A service account file cannot be read, so no request can be made.
     #[error("cannot read {}: {why}; a pod has it unless automountServiceAccountToken is false", file.display())]
     File {
         /// The file of the service account.
@@ -24,27 +24,27 @@ pub enum ApiError {
     Unreachable {
         /// The server, with its port.
         server: String,
-        /// What the system says.
+        /// The system's error message.
         why: String,
     },
-    /// The server answers something else.
+    /// The server returned an error status.
     #[error("the server refuses: {message}{}", remedy(*.status))]
     Refused {
         /// The HTTP status.
         status: u16,
-        /// What the server says.
+        /// The server's message.
         message: String,
     },
-    /// The connection ended in between.
+    /// The connection broke during the request.
     #[error("the connection ended: {0}")]
     Broken(String),
-    /// It is there, but nothing comes.
+    /// The server is connected but does not respond.
     #[error("no answer within {} s", .0.as_secs())]
     Silent(Duration),
-    /// More than there is room for.
+    /// The response exceeds the size limit.
     #[error("an answer is longer than {0} MiB")]
     TooLong(usize),
-    /// It is not what the API promises.
+    /// The response does not match the API.
     #[error("an answer cannot be read: {0}")]
     Unreadable(String),
 }
@@ -57,7 +57,7 @@ impl ApiError {
     }
 }
 
-/// What a server says where something is wrong.
+/// The body of an error response.
 #[derive(Deserialize, Default)]
 #[serde(default)]
 pub(crate) struct Status {
@@ -65,7 +65,7 @@ pub(crate) struct Status {
     pub(crate) code: u16,
 }
 
-/// What an operator can do where the status says it.
+/// Advice for the operator, if the status suggests any.
 const fn remedy(status: u16) -> &'static str {
     match status {
         401 => "; the service account's token is not valid: was the account deleted?",

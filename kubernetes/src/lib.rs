@@ -4,8 +4,8 @@
 //!   service account ──▶ Client ──▶ list, then watch ──▶ Cursor ──▶ Update, Update, …
 //! ```
 //!
-//! [`reflect`] never ends. What goes wrong is told as an [`Update::Fault`] and tried again; until then all that was told
-//! before holds. The decisions are in `cursor`, which does no I/O; `connection` has the sockets.
+//! [`reflect`] never ends. Errors are reported as [`Update::Fault`] and retried; meanwhile earlier updates remain
+//! valid. The logic is in `cursor`, which does no I/O; the sockets are in `connection`.
 #![forbid(unsafe_code)]
 
 mod account;

@@ -1,27 +1,27 @@
-//! Lines out of pieces of any length.
+//! Splits a stream of arbitrary chunks into lines.
 
 use bytes::{Buf, BytesMut};
 
 use crate::error::ApiError;
 
-/// What came of a line that has not ended yet.
+/// Buffers an incomplete line.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
     rest: BytesMut,
-    /// How much of it has no end in it.
+    /// Bytes already searched for a newline.
     searched: usize,
 }
 
 impl Lines {
-    /// The most bytes of a line: more than any object that a server keeps.
+    /// Maximum line length in bytes: larger than any object that a server stores.
     const MAX: usize = 16 << 20;
 
-    /// Takes the next piece in.
+    /// Appends a chunk.
     pub(crate) fn add(&mut self, piece: &[u8]) {
         self.rest.extend_from_slice(piece);
     }
 
-    /// The next line that is whole, without its end.
+    /// The next complete line, without its newline.
     pub(crate) fn next(&mut self) -> Result<Option<BytesMut>, ApiError> {
         let new = self.rest.get(self.searched..).unwrap_or_default();
         match new.iter().position(|byte| *byte == b'\n') {

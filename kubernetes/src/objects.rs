@@ -1,4 +1,4 @@
-//! The objects that are read, with no more of each than weft needs.
+//! Kubernetes objects, with only the fields that weft needs.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,14 +9,14 @@ use serde_json::Value;
 
 /// A kind of object that can be listed and watched.
 pub trait Object: DeserializeOwned + Send + 'static {
-    /// Where all of them are, of all namespaces.
+    /// The API path for this kind, across all namespaces.
     const PATH: &'static str;
 
-    /// What every object has.
+    /// The object's metadata.
     fn metadata(&self) -> &Metadata;
 }
 
-/// What every object has.
+/// Metadata common to all objects.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Metadata {
@@ -24,15 +24,15 @@ pub struct Metadata {
     pub name: String,
     /// Its namespace; empty for an object that is in none.
     pub namespace: String,
-    /// What no other object ever has.
+    /// Its unique id, which is never reused.
     pub uid: String,
-    /// Its version, which only the server understands.
+    /// Its version, which is opaque to clients.
     pub resource_version: String,
     /// When it was made, such as `2026-01-31T12:00:00Z`.
     pub creation_timestamp: Option<String>,
     /// What selectors match.
     pub labels: BTreeMap<String, String>,
-    /// What programs noted on it.
+    /// Its annotations.
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -40,7 +40,7 @@ pub struct Metadata {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct Node {
-    /// Its name and such.
+    /// Its metadata.
     pub metadata: Metadata,
     status: NodeStatus,
 }
@@ -59,7 +59,7 @@ struct NodeAddress {
 }
 
 impl Node {
-    /// Where other nodes reach it: its first internal address, as Kubernetes itself takes it.
+    /// The address at which other nodes reach it: its first internal one, as in Kubernetes itself.
     pub fn internal_ip(&self) -> Option<IpAddr> {
         let addresses = self.status.addresses.iter();
         let mut internal = addresses.filter(|address| address.kind == "InternalIP");
@@ -80,7 +80,7 @@ pub struct Pod {
 #[serde(rename_all = "camelCase", default)]
 struct PodSpec {
     containers: Vec<Container>,
-    /// Some of them go on beside the others.
+    /// Some of these keep running as sidecars.
     init_containers: Vec<Container>,
 }
 
@@ -90,7 +90,7 @@ struct Container {
     ports: Vec<Port>,
 }
 
-/// A port that a container says it has.
+/// A port that a container declares.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Port {
@@ -109,7 +109,7 @@ fn tcp() -> String {
 }
 
 impl Pod {
-    /// What the kubelet calls a pod of its own that the API server only shows.
+    /// The annotation on a mirror pod that holds the kubelet's id for the static pod.
     const MIRRORED: &str = "kubernetes.io/config.hash";
 
     /// The ports that have names.
@@ -123,7 +123,7 @@ impl Pod {
         ports.filter(|port| !port.name.is_empty())
     }
 
-    /// The pod with no more than its name and what [`Pod::is`] compares.
+    /// Strips the pod down to its name and the fields that [`Pod::is`] compares.
     pub fn identity(self) -> Self {
         let mut annotations = self.metadata.annotations;
         annotations.retain(|key, _| key == Self::MIRRORED);
@@ -161,7 +161,7 @@ pub struct Namespace {
 pub struct NetworkPolicy {
     /// Its name, namespace and such.
     pub metadata: Metadata,
-    /// What it says, as it is written.
+    /// Its spec, as raw JSON.
     pub spec: Value,
 }
 

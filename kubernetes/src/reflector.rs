@@ -1,8 +1,8 @@
-//! Follows all objects of a kind, for ever: list, watch, and again after whatever goes wrong.
+//! Tracks all objects of a kind indefinitely: lists, watches, and starts over after any error.
 //!
-//! A watch that ends is started again at once, without a report: servers close connections when they are replaced. Only
-//! a second failure is a fault. Silence is not trusted: the server is asked to end each watch after [`Times::watch`],
-//! and one that goes on is given up.
+//! A watch that ends is restarted at once and not reported, since servers close connections when they are replaced.
+//! Only a second failure is a fault. To detect hangs, the server is asked to end each watch after [`Times::watch`], and
+//! a watch that overruns is abandoned.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::lines::Lines;
 use crate::objects::Object;
 use crate::update::Update;
 
-/// How long things take.
+/// Watch timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Times {
     /// How long a watch lasts at most, in whole seconds; each is up to a third shorter.
@@ -37,8 +37,8 @@ impl Times {
     const BEGUN: Duration = Duration::from_secs(1);
 }
 
-/// Tells all that happens to objects of a kind, until nobody hears it. `filter` is a part of the URL's query that chooses
-/// some of them, or empty.
+/// Sends an update for every change to objects of a kind, until the receiver is dropped. `filter` is a URL query
+/// fragment that selects objects, or empty.
 pub async fn reflect<T: Object>(
     client: Client,
     filter: String,
@@ -64,7 +64,7 @@ pub async fn reflect<T: Object>(
         if is_first {
             backoff = Backoff::default();
         }
-        // Nothing was heard for long where it is only noticed now.
+        // Report a timeout at once: the server has already been silent for a long time.
         if !is_first || matches!(error, ApiError::Silent(_)) {
             let _ = reflector.updates.send(Update::Fault(error)).await;
             sleep(backoff.next(random())).await;
@@ -77,14 +77,14 @@ struct Reflector<T> {
     cursor: Cursor,
     times: Times,
     updates: mpsc::Sender<Update<T>>,
-    /// The connection of the last answer, if that came to its end.
+    /// The connection of the last response, if that was read to the end.
     connection: Option<Connection>,
-    /// Whoever hears us was told that news come at once.
+    /// Whether the receiver was notified that updates are live.
     is_live: bool,
 }
 
 impl<T: Object> Reflector<T> {
-    /// Asks one question, and tells what the answer says.
+    /// Makes one request and sends the resulting updates.
     async fn turn(&mut self) -> Result<(), ApiError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
@@ -164,12 +164,12 @@ impl<T: Object> Reflector<T> {
     }
 
     async fn tell(&self, update: Update<T>) {
-        // The loop ends when nobody hears it.
+        // The loop ends once the receiver is gone.
         let _ = self.updates.send(update).await;
     }
 }
 
-/// Spreads what many hosts do; if the kernel has no number, all do it at once.
+/// Jitter to spread out the hosts' requests; zero if the kernel provides no random number.
 fn random() -> u32 {
     getrandom::u32().unwrap_or_default()
 }

@@ -1,15 +1,15 @@
-//! What is told of objects of one kind.
+//! Updates about objects of one kind.
 
 use crate::error::ApiError;
 
-/// What is new.
+/// A change to the objects or to the state of the watch.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Update<T> {
-    /// These are all there are.
+    /// The complete set of objects.
     All(Vec<T>),
-    /// One is new, or otherwise than before.
+    /// An object was added or modified.
     Set(T),
-    /// One is gone; this is how it was.
+    /// An object was deleted; this is its last state.
     Gone(T),
     /// From here on changes are reported as they happen.
     Live,
