@@ -19,8 +19,8 @@ use crate::{Netlink, NetlinkError};
 pub(crate) use weft_wire::{masked, masked_v4, masked_v6};
 
 impl Netlink {
-    /// Gives a link an address with the length of its subnet's prefix. That it has it is fine; if it has it with
-    /// another prefix, it gets this one: an address is on a link once.
+    /// Adds an address and prefix length to a link. Succeeds if the link already has it. If only the prefix differs, it
+    /// is replaced, so an address appears once per link.
     ///
     /// # Errors
     /// If there is no such link, or the prefix is longer than the address.
@@ -40,8 +40,7 @@ impl Netlink {
         self.put_address((index, name), (addr, prefix), None).await
     }
 
-    /// Gives a link an address that the kernel takes back after a while, unless it is lent again before. The host does not
-    /// choose an IPv6 address of this kind by itself.
+    /// Adds an address that expires unless it is renewed. The host does not choose such an IPv6 address by itself.
     ///
     /// # Errors
     /// If there is no such link, or the prefix is longer than the address.
@@ -68,8 +67,8 @@ impl Netlink {
         times: Option<AddressAttribute>,
     ) -> Result<(), NetlinkError> {
         let mut request = self.handle().address().add(index, addr, prefix).replace();
-        // Nobody else has the address: the ring says so, and a second of asking around would pass
-        // before it can be used.
+        // Skip duplicate address detection: the ring guarantees uniqueness, and DAD would leave the address unusable
+        // for a second.
         let flags = addr.is_ipv6().then_some(AddressFlags::Nodad);
         let attributes = flags.map(AddressAttribute::Flags).into_iter().chain(times);
         request.message_mut().attributes.extend(attributes);
@@ -77,9 +76,8 @@ impl Netlink {
         added.to(|| format!("add the address {addr}/{prefix} to {name}"))
     }
 
-    /// Says which MAC a neighbour on this link has, once and for all: nobody is asked, and the entry does not count
-    /// against the limit of the kernel's table of neighbours, which all network namespaces share
-    /// (`net.ipv4.neigh.default.gc_thresh3`).
+    /// Adds a permanent neighbour entry. It needs no address resolution and does not count towards the limit of the
+    /// kernel's neighbour table, which all network namespaces share (`net.ipv4.neigh.default.gc_thresh3`).
     pub async fn add_neighbour(
         &self,
         name: &str,
@@ -95,7 +93,7 @@ impl Netlink {
         added.to(|| format!("add the neighbour {addr} to {name}"))
     }
 
-    /// Takes an address from a link. That it does not have it is fine.
+    /// Removes an address from a link. Succeeds if it is already absent.
     pub async fn del_address(
         &self,
         name: &str,
@@ -124,7 +122,7 @@ impl Netlink {
             .collect())
     }
 
-    /// The same without those that a link has only for a while, as those of a gateway.
+    /// The same, excluding temporary addresses such as a gateway's.
     pub async fn lasting_addresses(&self, name: &str) -> Result<Vec<(IpAddr, u8)>, NetlinkError> {
         let index = self.link_index(name).await?;
         let all = self.host_addresses().await?.into_iter();
@@ -146,7 +144,7 @@ impl Netlink {
         Ok(all.filter(|(_, cidr)| is_given(cidr)).collect())
     }
 
-    /// All addresses of this host, each with what is left of its time.
+    /// All addresses of this host, with their remaining lifetimes.
     pub(crate) async fn host_addresses(&self) -> Result<Vec<HostAddress>, NetlinkError> {
         let messages = self.dump(|ask| ask.address().get().execute());
         let messages = messages.await.to(|| "list addresses".to_owned())?;
@@ -171,8 +169,7 @@ impl Netlink {
             .to(|| "list addresses".to_owned())
     }
 
-    /// Sends what goes to a subnet out of a link, to a gateway if there is one. A route to the same
-    /// subnet is replaced.
+    /// Routes a subnet through a link, via a gateway if one is given. Replaces any route to the same subnet.
     ///
     /// # Errors
     /// If there is no such link, or the gateway cannot be reached through it.
@@ -194,7 +191,7 @@ impl Netlink {
             .to(|| format!("add the route {route}"))
     }
 
-    /// Sends what goes to a subnet out of any of some links.
+    /// Routes a subnet through any of several links.
     pub(crate) async fn replace_routes(
         &self,
         subnet: (IpAddr, u8),
@@ -300,7 +297,7 @@ impl Netlink {
     }
 }
 
-/// A kernel that cannot have rules (`CONFIG_IP_MULTIPLE_TABLES`) has none.
+/// A kernel without `CONFIG_IP_MULTIPLE_TABLES` has no rules.
 fn or_none(
     rules: Result<Vec<RuleMessage>, NetlinkError>,
 ) -> Result<Vec<RuleMessage>, NetlinkError> {
@@ -318,11 +315,11 @@ pub(crate) struct HostAddress {
     pub(crate) index: u32,
     pub(crate) addr: IpAddr,
     pub(crate) prefix: u8,
-    /// How much longer the host has it; none = for good.
+    /// Remaining lifetime; `None` if permanent.
     pub(crate) valid: Option<Duration>,
 }
 
-/// Where to send what goes to a subnet.
+/// A route to a subnet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Route {
     pub(crate) subnet: (IpAddr, u8),
@@ -411,7 +408,7 @@ pub(crate) fn table_of(route: &RouteMessage) -> u32 {
     long.unwrap_or(route.header.table.into())
 }
 
-/// What a link is given, with its prefix. On a point-to-point link that is the local end.
+/// A link's address and prefix; on a point-to-point link, that of the local end.
 fn cidr_of(message: &AddressMessage) -> Option<(IpAddr, u8)> {
     let local = attribute!(message.attributes, AddressAttribute::Local(addr) => *addr);
     let address = attribute!(message.attributes, AddressAttribute::Address(addr) => *addr);

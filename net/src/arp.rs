@@ -1,9 +1,9 @@
-//! Telling the neighbours who has an address now (gratuitous ARP, RFC 5227 §3): a container that
-//! comes with an address another one had before would else not be heard until old entries expire.
+//! Announces an address to neighbours (gratuitous ARP, RFC 5227 §3). Otherwise a container that reuses another's
+//! address would be unreachable until stale entries expire.
 //!
-//! The kernel announces the addresses of a link that it was asked to notify of, whenever the link's MAC is
-//! set, be it to what it was. A packet socket could say the same, but closing one waits until every
-//! processor has been through the scheduler, some 15 ms in which a container does not start.
+//! With notification enabled on a link, the kernel announces its addresses whenever its MAC is set, even to the same
+//! value. A packet socket could send the same announcement, but closing one waits for every CPU to pass through the
+//! scheduler, which delays a container's start by about 15 ms.
 
 use rtnetlink::packet_route::link::InetDevConf;
 use weft_wire::MacAddr;

@@ -6,10 +6,9 @@
 //!                 ethwe ──┼── weftpl… ── bridge
 //! ```
 //!
-//! A container is a network namespace here, whatever runs in it. Each operation runs on a thread of
-//! its own, one at a time in this process. Once begun it runs to its end, even if its caller is
-//! gone; one that was cancelled before does not begin. So a [`detach`] after a cancelled [`attach`]
-//! finds everything it made.
+//! Here a container is just a network namespace. Each operation runs on its own thread, one at a time per process. Once
+//! started it runs to completion, even if its caller is gone; if cancelled earlier, it never starts. So a [`detach`]
+//! after a cancelled [`attach`] finds everything that was created.
 //!
 //! Invariant: a failed [`attach`] leaves no interface behind that was not there before.
 
@@ -47,12 +46,12 @@ use crate::{Netlink, NetlinkError};
 
 pub use error::AttachError;
 
-/// What interface a container should have.
+/// The desired configuration of a container's interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttachSpec {
     /// The bridge it is plugged into.
     pub bridge: String,
-    /// The name of the host's end, of at most 15 bytes and no other link's.
+    /// The name of the host's end: unique, and at most 15 bytes.
     pub host_ifname: String,
     /// The name of the container's end: `ethwe`, or what Docker wants.
     pub ifname: String,
@@ -62,16 +61,16 @@ pub struct AttachSpec {
     pub addresses: Vec<(IpAddr, u8)>,
     /// The network's MTU in bytes.
     pub mtu: u32,
-    /// Whether its super-frames are no longer than what the router sends in one train: that spares a second,
-    /// short train for the rest, but is no use where the kernel carries frames.
+    /// Whether to limit super-frames to what the router sends in one batch. This avoids a second, short batch for the
+    /// remainder, but does not help when the kernel forwards the frames.
     pub trains: bool,
-    /// Whether multicast leaves by it (unless the container has a way for multicast already).
+    /// Whether to route multicast through it (unless the container already has a multicast route).
     pub multicast_route: bool,
-    /// The resolver's address, if the container should have a way to it.
+    /// The resolver's address, if the container needs a route to it.
     pub dns: Option<Ipv4Addr>,
     /// Rate limit in bits per second, for each direction; none leaves it unchanged.
     pub bandwidth: Option<u64>,
-    /// Further routes through it: to which subnets, by way of which of its neighbours.
+    /// Additional routes through it, as subnet and next hop.
     pub routes: Vec<((IpAddr, u8), IpAddr)>,
     /// A note at the host's end, of at most 255 bytes.
     pub note: String,
@@ -99,8 +98,7 @@ pub struct InterfaceView {
     pub addresses: Vec<(IpAddr, u8)>,
 }
 
-/// Attaches a container, or gives one that is attached more addresses. The neighbours are told of
-/// each address.
+/// Attaches a container, or adds addresses to an attached one. Announces each address to the neighbours.
 ///
 /// # Errors
 /// [`AttachError`] says what to do; an interface that was not there before is gone again.
@@ -128,9 +126,9 @@ pub async fn attach(ns: &NetNs, spec: &AttachSpec) -> Result<Attached, AttachErr
     done?
 }
 
-/// Takes addresses from a container's interface, or all with `None`, and the interface with the last
-/// one. Answers which of them it had. That there is nothing to take is fine, and an interface that
-/// [`attach`] would not have made is left alone.
+/// Removes addresses from a container's interface (all if `None`), and deletes the interface with the last one. Returns
+/// the addresses removed. Succeeds if there is nothing to remove, and leaves alone an interface that [`attach`] would
+/// not have created.
 ///
 /// # Errors
 /// If the namespace cannot be entered, or the kernel refuses.
@@ -172,7 +170,7 @@ pub async fn detach(
     .await?
 }
 
-/// All interfaces of a container whose names begin like this, in order.
+/// A container's interfaces whose names have this prefix, in order.
 ///
 /// # Errors
 /// If the namespace cannot be entered, or the kernel refuses.
@@ -199,7 +197,7 @@ pub async fn inspect(ns: &NetNs, ifname_prefix: &str) -> Result<Vec<InterfaceVie
     .await?
 }
 
-/// Our own namespace, if that of the container is another one.
+/// Our own namespace, provided that the container's is different.
 fn own_namespace(container: &NetNs) -> Result<NetNs, AttachError> {
     let own = NetNs::current().map_err(EnterError::Enter)?;
     if container.is_same(&own) {
@@ -221,7 +219,7 @@ impl Ends {
         if !is_kind(link, &InfoKind::Veth) {
             return Ok(None);
         }
-        // The number of the far end means nothing in another namespace than its own.
+        // The peer's index is meaningful only in its own namespace.
         let namespace = peer_namespace_of(link);
         if namespace.is_none() || namespace != self.there.namespace_id(&self.own).await? {
             return Ok(None);
@@ -254,12 +252,12 @@ impl Attempt {
         if done.is_err()
             && let Err(error) = host.del_link(&self.spec.host_ifname).await
         {
-            warn!(link = self.spec.host_ifname, %error, "a half-made interface stays");
+            warn!(link = self.spec.host_ifname, %error, "cannot remove a partly configured interface");
         }
         done
     }
 
-    /// What is behind a gateway is left to whoever chose the addresses; interfaces of ours are others' affair.
+    /// Overlaps with routes via a gateway are left to the user; those with weft's interfaces are checked elsewhere.
     async fn refuse_overlap(&self) -> Result<(), AttachError> {
         for (addr, _) in &self.spec.addresses {
             let ours = |through: &str| through.starts_with(OURS) || through == self.spec.ifname;
@@ -279,8 +277,8 @@ impl Attempt {
         }
     }
 
-    /// The host's end of an interface that is there already. One whose bridge went away, by a reset
-    /// say, is plugged into ours.
+    /// The host's end of an existing interface. If its bridge is gone, for example after a reset, it is connected to
+    /// weft's bridge.
     async fn adopt(&self, link: &LinkMessage, bridge: u32) -> Result<String, AttachError> {
         let (bridge_name, ifname) = (&self.spec.bridge, &self.spec.ifname);
         let foreign = || AttachError::Foreign {
@@ -309,7 +307,7 @@ impl Attempt {
         Ok(host_ifname)
     }
 
-    /// Makes both ends, each where it belongs, in one step of the kernel.
+    /// Creates both ends in their namespaces in one kernel operation.
     async fn plug_in(&self, bridge: u32) -> Result<(), AttachError> {
         let (host_ifname, ifname) = (&self.spec.host_ifname, &self.spec.ifname);
         if self.ends.host.exists(host_ifname).await? {
@@ -342,7 +340,7 @@ impl Attempt {
         self.configure(host_ifname.clone()).await
     }
 
-    /// Everything that a second attach may change, too.
+    /// Applies the settings that a repeated attach may also change.
     async fn configure(&self, host_ifname: String) -> Result<Attached, AttachError> {
         let Ends { host, there, .. } = &self.ends;
         let (spec, ifname) = (&self.spec, &self.spec.ifname);
@@ -371,7 +369,7 @@ impl Attempt {
 
         wait_until_forwarding(host, &host_ifname).await;
         fdb_keep(host, mac, &host_ifname).await?;
-        // The container is reachable without this, only not at once by those who knew the address before.
+        // The container is reachable without this, but neighbours with a stale entry need longer.
         if let Err(error) = there.announce(ifname, mac).await {
             warn!(ifname, %error, "the container's addresses were not announced by ARP");
         }
@@ -400,8 +398,7 @@ pub fn has_ipv6() -> bool {
     Path::new("/proc/sys/net/ipv6").exists()
 }
 
-/// Docker switches IPv6 off in containers none of whose networks of its own has it. To be called in the
-/// container's namespace.
+/// Docker disables IPv6 in a container if none of its Docker networks has it. Call this in the container's namespace.
 fn switch_ipv6_on(ifname: &str) -> Result<(), AttachError> {
     let conf = Path::new("/proc/sys/net/ipv6/conf").join(ifname);
     let disabled = conf.join("disable_ipv6");
@@ -412,14 +409,14 @@ fn switch_ipv6_on(ifname: &str) -> Result<(), AttachError> {
     if fs::read_to_string(&disabled).map_err(failed)?.trim() != "0" {
         fs::write(&disabled, "0").map_err(failed)?;
     }
-    // Neighbours are told of the addresses when the MAC is set, as of those of IPv4, see `arp.rs`.
+    // As for IPv4, setting the MAC announces the addresses to neighbours, see `arp.rs`.
     if let Err(error) = fs::write(conf.join("ndisc_notify"), "1") {
         warn!(ifname, %error, "the container's IPv6 addresses are not announced");
     }
     Ok(())
 }
 
-/// How many frames of this MTU go to another host in one train.
+/// How many frames of this MTU fit in one batch to another host.
 fn train_len(mtu: u32) -> u32 {
     let datagram = mtu as usize + ETHERNET_HEADER + MAX_FRAME_HEADER + OVERHEAD;
     let fit = (MAX_TRAIN_BYTES / datagram).clamp(1, MAX_TRAIN);
@@ -427,11 +424,11 @@ fn train_len(mtu: u32) -> u32 {
     fit as u32
 }
 
-/// Held by whoever attaches or detaches; their runtimes have nothing else to do than to wait for it.
+/// Held during an attach or detach; their runtimes have nothing else to do while waiting for it.
 static ALONE: Mutex<()> = Mutex::const_new(());
-/// What interfaces of ours in a container are called, or begin with.
+/// The name, or name prefix, of weft's interfaces in a container.
 const OURS: &str = "ethwe";
-/// What the host's ends of interfaces are called that weft made.
+/// The name prefix of the host ends that weft creates.
 const OUR_PORTS: &str = "weft";
 const MULTICAST: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 0);
 

@@ -1,6 +1,6 @@
-//! How much leaves by a link: the kernel's token bucket filter, as `tc qdisc … tbf` sets it.
+//! Egress rate limits, using the kernel's token bucket filter (`tc qdisc … tbf`).
 //!
-//! What comes too fast waits in a queue instead of being lost, so that TCP finds its rate.
+//! Excess traffic is queued rather than dropped, so that TCP can adapt its rate.
 
 use rtnetlink::packet_core::{
     DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_ECHO, NLM_F_REPLACE, Nla, NlasIterator,
@@ -12,7 +12,7 @@ use crate::netlink::{NetlinkResultExt, attribute};
 use crate::{Netlink, NetlinkError};
 
 impl Netlink {
-    /// Lets so many bits a second leave by a link, in the place of what was set before.
+    /// Limits a link's egress to `bits` per second, replacing any earlier limit.
     ///
     /// # Errors
     /// There is no such link, or the kernel has no token bucket filter.
@@ -30,10 +30,10 @@ impl Netlink {
         request.await.to(action).map(drop)
     }
 
-    /// How many bits a second may leave by a link; none if nobody limited that.
+    /// A link's egress limit in bits per second; `None` if unlimited.
     pub(crate) async fn rate(&self, name: &str) -> Result<Option<u64>, NetlinkError> {
         let message = RouteNetlinkMessage::GetQueueDiscipline(self.root_queue(name).await?);
-        // Without `NLM_F_ECHO` the answer goes to everybody but us.
+        // Without `NLM_F_ECHO` the reply goes to every listener except us.
         match self.request(message, NLM_F_ACK | NLM_F_ECHO).await {
             Ok(Some(RouteNetlinkMessage::NewQueueDiscipline(found))) => {
                 Ok(rate_of(&found).map(|bytes| bytes * 8))
@@ -57,7 +57,7 @@ impl Netlink {
 fn rate_of(found: &TcMessage) -> Option<u64> {
     let kind = attribute!(found.attributes, TcAttribute::Kind(kind) => kind.as_str())?;
     let options = attribute!(found.attributes, TcAttribute::Options(options) => options)?;
-    // Of this kind they come as one, undivided.
+    // For this kind, the options arrive as one unparsed blob.
     let whole = options.first().filter(|_| kind == "tbf")?;
     let mut bytes = vec![0; whole.value_len()];
     whole.emit_value(&mut bytes);

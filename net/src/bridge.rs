@@ -11,13 +11,11 @@
 //!     router
 //! ```
 //!
-//! The router's port does not learn: one flooded frame from afar would otherwise bind its sender to
-//! the TAP for the whole ageing time, wherever the entries of [`crate::fdb`] say it is. It is
-//! isolated, so that frames never pass between it and another isolated port without a decision of
-//! the router.
+//! Learning is off on the router's port: otherwise one flooded remote frame would bind its sender to the TAP for the
+//! whole ageing time, regardless of the entries in [`crate::fdb`]. The port is isolated, so frames pass between it and
+//! another isolated port only if the router forwards them.
 //!
-//! Invariant: every function here brings about a state, whatever was there before, so all of them
-//! may be repeated.
+//! Invariant: every function here is idempotent, and reaches its target state from any earlier one.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
@@ -39,7 +37,7 @@ use crate::links::{
 use crate::netlink::{NetlinkResultExt, attribute};
 use crate::{Netlink, NetlinkError};
 
-/// What a bridge should be.
+/// The desired configuration of a bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgeConfig {
     /// Its name, `weft` unless the operator says otherwise.
@@ -50,7 +48,7 @@ pub struct BridgeConfig {
     pub mtu: u32,
 }
 
-/// Why there is no bridge as it should be.
+/// Why the bridge cannot be set up.
 #[derive(Debug, Error)]
 pub enum BridgeError {
     /// The kernel refused something.
@@ -61,12 +59,12 @@ pub enum BridgeError {
         "there is a link {0} that is not a bridge: remove it, or choose another name with --bridge"
     )]
     NotABridge(String),
-    /// Somebody else uses a bridge of this name.
+    /// Another program's bridge has this name.
     #[error(
         "there is a bridge {0} that weft did not make, and weft would change it for those who use it: choose another name with --bridge, or remove it with `ip link delete {0}` if nobody needs it"
     )]
     Foreign(String),
-    /// Somebody else uses a TAP device of this name.
+    /// Another program's TAP device has this name.
     #[error(
         "there is a TAP or TUN device {0} that weft did not make: choose another name with --tap, or remove it with `ip link delete {0}` if nobody needs it"
     )]
@@ -81,8 +79,8 @@ pub enum BridgeError {
     },
 }
 
-/// Makes the bridge, or brings an existing one to the state it should be in, and answers its link
-/// number. To be called in the network namespace of `netlink`.
+/// Creates the bridge or reconfigures an existing one, and returns its link index. Call this in the network namespace
+/// of `netlink`.
 pub async fn ensure_bridge(netlink: &Netlink, config: &BridgeConfig) -> Result<u32, BridgeError> {
     let name = &config.name;
     match netlink.find_link(name).await? {
@@ -97,7 +95,7 @@ pub async fn ensure_bridge(netlink: &Netlink, config: &BridgeConfig) -> Result<u
     changed.to(|| format!("set the bridge {name} up"))?;
     netlink.set_no_own_addresses(name).await?;
     if let Err(error) = routers::ignore(name) {
-        // The guard of the packet filter sees to it then.
+        // The packet filter guard drops them instead.
         debug!(bridge = name, %error, "router advertisements are to be dropped");
     }
     netlink.keep_secondary_addresses(name).await?;
@@ -106,8 +104,8 @@ pub async fn ensure_bridge(netlink: &Netlink, config: &BridgeConfig) -> Result<u
     Ok(index)
 }
 
-/// What a bridge is told to be. It is known by its number alone: before Linux 6.2 a request with a name in it
-/// asks for that name to be given, which a link that is up refuses.
+/// The bridge's settings, addressed by index only: before Linux 6.2 a request with a name is a rename, which fails on a
+/// link that is up.
 fn recipe(index: u32, mac: MacAddr) -> LinkMessage {
     LinkMessageBuilder::<LinkBridge>::new_with_info_kind(InfoKind::Bridge)
         .index(index)
@@ -118,7 +116,7 @@ fn recipe(index: u32, mac: MacAddr) -> LinkMessage {
         .build()
 }
 
-/// Whether a link is a bridge as it should be.
+/// Whether a link is a correctly configured bridge.
 pub(crate) fn is_as(link: &LinkMessage, config: &BridgeConfig) -> bool {
     let options = attribute!(info_of(link), LinkInfo::Data(InfoData::Bridge(options)) => options);
     let is_set = |options: &Vec<InfoBridge>| {
@@ -133,12 +131,12 @@ pub(crate) fn is_as(link: &LinkMessage, config: &BridgeConfig) -> bool {
         && has_no_own_addresses(link)
 }
 
-/// Whether a link is a port of this bridge that only the router decides about.
+/// Whether a link is configured as the router's port on this bridge.
 pub(crate) fn is_router_port(link: &LinkMessage, bridge: u32) -> bool {
     is_port(link, bridge, false) && mtu_of(link) == Some(TAP_MTU) && has_no_own_addresses(link)
 }
 
-/// Whether a link is a port of this bridge as a container's end is, and takes frames of this MTU.
+/// Whether a link is configured as a container's port on this bridge, and accepts frames of this MTU.
 pub(crate) fn is_container_port(link: &LinkMessage, bridge: u32, mtu: u32) -> bool {
     is_port(link, bridge, true) && mtu_of(link) >= Some(mtu)
 }
@@ -177,7 +175,7 @@ async fn pin_mtu(
     config: &BridgeConfig,
 ) -> Result<(), NetlinkError> {
     if mtu_of(link) == Some(config.mtu) {
-        // Not less if there is more: below 1280 a link loses its IPv6 addresses.
+        // Prefer a larger MTU: below 1280 a link loses its IPv6 addresses.
         let other = if config.mtu < MAX_MTU {
             config.mtu + 1
         } else {
@@ -197,8 +195,7 @@ pub async fn enslave_tap(netlink: &Netlink, tap: &str, bridge: &str) -> Result<(
     netlink.set_up(tap).await
 }
 
-/// Makes a port of a bridge one that only the router decides about: no learning, isolated. Frames to nobody
-/// in particular go there if it is `flooded`.
+/// Configures a bridge port for the router: no learning, isolated. It receives flooded frames if `flooded` is set.
 pub(crate) async fn set_router_port(
     netlink: &Netlink,
     name: &str,
@@ -228,13 +225,13 @@ async fn set_port(
     netlink.set_port(port, action).await
 }
 
-/// Has a port forward frames, if somebody shut it. One without a carrier does so by itself once it has one.
+/// Sets a blocked port to forwarding. A port without carrier forwards automatically once it has one.
 pub(crate) async fn open_port(netlink: &Netlink, name: &str) -> Result<(), NetlinkError> {
     let port = LinkBridgePort::new(netlink.link_index(name).await?);
     let port = port.state(BridgePortState::Forwarding);
     let opened = netlink.set_port(port, || format!("open the bridge port {name}"));
     if let Err(error) = opened.await {
-        debug!("a bridge port stays as it is: {error}");
+        debug!("cannot set a bridge port to forwarding: {error}");
     }
     Ok(())
 }
@@ -255,7 +252,7 @@ pub async fn add_address(
     netlink.add_address(bridge, addr, prefix).await
 }
 
-/// Has a bridge take IPv6 addresses where the host's settings switch them off for all links.
+/// Enables IPv6 on a bridge even if the host disables it for all links.
 pub(crate) fn allow_ipv6(bridge: &str) {
     let setting = format!("/proc/sys/net/ipv6/conf/{bridge}/disable_ipv6");
     if fs::read(&setting).is_ok_and(|value| value.trim_ascii() != b"0")
@@ -266,7 +263,7 @@ pub(crate) fn allow_ipv6(bridge: &str) {
     }
 }
 
-/// Takes an address from a link, whatever its prefix. That it does not have it is fine.
+/// Removes an address from a link, whatever its prefix. Succeeds if it is already absent.
 pub async fn remove_address(
     netlink: &Netlink,
     name: &str,
@@ -280,20 +277,19 @@ pub async fn remove_address(
     Ok(())
 }
 
-/// What is written at the links of the default network, so that they are known to be weft's.
+/// The note that marks the default network's links as weft's.
 pub fn note(bridge: &str) -> String {
     format!("weft: {bridge}")
 }
 
-/// What notes at the links of networks beside the default one begin with, where that one's bridge is
-/// `bridge`.
+/// The prefix of the notes on other networks' links; `bridge` is the default network's bridge.
 pub fn note_of(bridge: &str) -> String {
     format!("weft network beside {bridge}: ")
 }
 
-/// The longest the kernel lets a TAP have: super-frames are as long as an IP packet can be.
+/// The kernel's maximum MTU for a TAP: super-frames can be as long as an IP packet.
 const TAP_MTU: u32 = 65_521;
-/// The longest a bridge can have.
+/// The maximum MTU of a bridge.
 const MAX_MTU: u32 = 65_535;
 #[cfg(test)]
 mod tests {

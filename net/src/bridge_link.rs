@@ -3,8 +3,8 @@
 //! ```text
 //!   our bridge ── weftjn… ══ weftjf… ── the other bridge
 //! ```
-//! Which bridges are joined is in a file in the router's state directory, one a line, so that the router joins them again if
-//! somebody deletes the pair or the other bridge, and after a reboot. Callers find it by a link beside the router's socket.
+//! The router's state directory has a file of joined bridges, one per line, so that it can rejoin them after a reboot
+//! or if the pair or the other bridge is deleted. Callers find it through a symlink next to the router's socket.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,7 +28,7 @@ pub enum JointError {
     /// The other link is something else.
     #[error("{0} is not a bridge: `ip link show type bridge` lists those of this host")]
     NotABridge(String),
-    /// The router would not know of it.
+    /// The list cannot be written, so the router would not know of the join.
     #[error("cannot write {}: {source}", list.display())]
     List {
         /// The file.
@@ -36,27 +36,27 @@ pub enum JointError {
         /// How it failed.
         source: io::Error,
     },
-    /// Frames would go round for ever, or from one network to another.
+    /// Joining would create a loop, or connect two networks.
     #[error("the bridge {0} is weft's own: name another one, such as docker0")]
     Ours(String),
 }
 
-/// What the near end's names begin with; the end of the other bridge's name follows.
+/// The name prefix of the near end; the tail of the other bridge's name follows.
 pub const NEAR: &str = "weftjn";
-/// The same of the far end.
+/// The same for the far end.
 const FAR: &str = "weftjf";
-/// How much of that name there is room for.
+/// How many bytes of that name fit.
 const ROOM: usize = 9;
 
 /// What the file is called.
 pub const LIST: &str = "joined";
 
-/// The way to the file of a router with this socket.
+/// The path of the list for the router with this socket.
 pub fn list_beside(socket: &Path) -> PathBuf {
     socket.with_file_name(LIST)
 }
 
-/// Has the list at `way` be that of a state directory. One that is there itself, where an older version put it, is moved.
+/// Links `way` to the list in a state directory. A file that an older version left at `way` is moved there.
 ///
 /// # Errors
 /// If one of the two directories cannot be written to; then nothing is lost.
@@ -93,7 +93,7 @@ pub(crate) fn listed(list: &Path) -> BTreeSet<String> {
 
 fn write(list: &Path, bridges: &BTreeSet<String>) -> Result<(), JointError> {
     let lines: String = bridges.iter().map(|bridge| format!("{bridge}\n")).collect();
-    // The link beside the router's socket stays one.
+    // Keep the symlink next to the router's socket intact.
     let file = fs::read_link(list).unwrap_or_else(|_| list.to_owned());
     replace(&file, lines.as_bytes()).map_err(|source| JointError::List {
         list: list.to_owned(),
@@ -101,14 +101,14 @@ fn write(list: &Path, bridges: &BTreeSet<String>) -> Result<(), JointError> {
     })
 }
 
-/// Replaces a file whole or not at all, also if the disk is full or the power goes.
+/// Replaces a file atomically, even on a full disk or a power cut.
 fn replace(file: &Path, text: &[u8]) -> io::Result<()> {
     let fresh = file.with_extension("new");
     let replaced = files::replace(file, &fresh, |file| file.write_all(text));
     replaced.inspect_err(|_| drop(fs::remove_file(&fresh)))
 }
 
-/// Joins a bridge to ours. That it is joined already is fine.
+/// Joins a bridge to weft's bridge. Succeeds if it is already joined.
 ///
 /// # Errors
 /// See [`JointError`].
@@ -134,7 +134,7 @@ pub async fn join(
 /// Makes the pair, in the place of one that may be there.
 pub(crate) async fn plug(links: &Netlink, ours: &str, other: &str) -> Result<(), NetlinkError> {
     let [near, far] = ends(other);
-    // One whose other bridge was made anew leads nowhere.
+    // An existing pair is disconnected if the other bridge was recreated.
     links.del_link(&near).await?;
     let mtus = (links.link(ours).await?, links.link(other).await?);
     links.add_veth(&near, &far).await?;
@@ -152,13 +152,13 @@ pub(crate) async fn plug(links: &Netlink, ours: &str, other: &str) -> Result<(),
     };
     let done = done.await;
     if done.is_err() {
-        // The first error tells more than that of tidying up.
+        // The original error is more useful than a cleanup error.
         let _ = links.del_link(&near).await;
     }
     done
 }
 
-/// Parts them again; whether they were joined.
+/// Disconnects the bridges; returns whether they were joined.
 ///
 /// # Errors
 /// If the kernel refuses, or the file cannot be written.

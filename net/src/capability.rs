@@ -1,4 +1,4 @@
-//! Which rights this process holds, asked before something fails for want of them.
+//! Checks this process's capabilities before an operation fails for lack of them.
 
 use std::fs;
 

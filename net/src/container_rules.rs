@@ -1,7 +1,7 @@
 //! Keeps one nftables table in the network namespaces of this host's containers, the same in all of them.
 //!
-//! A namespace is searched for at each check and never held open: its interfaces would outlive the container, which would
-//! then seem to run.
+//! A namespace is looked up at each check and never held open: its interfaces would outlive the container, making it
+//! appear to be running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,7 +25,7 @@ use crate::{nfnetlink, nft};
 /// so that their next packets pass the rules like first ones.
 pub type Rules = (Parts, BTreeSet<u32>);
 
-/// What makes them.
+/// Builds the rules.
 type Make = Arc<dyn Fn() -> Rules + Send + Sync>;
 
 /// Keeps the table in the containers until it is dropped.
@@ -36,7 +36,7 @@ pub struct ContainerRules {
     _task: JoinSet<()>,
 }
 
-/// What is wanted.
+/// The desired state.
 #[derive(Clone, Default)]
 struct Order {
     /// The host's ends of the containers' interfaces.
@@ -47,9 +47,9 @@ struct Order {
 /// The result of the last check, by the host's ends of the containers' interfaces.
 #[derive(Debug, Clone, Default)]
 struct Outcome {
-    /// Those that had the table when they were looked at.
+    /// Containers that had the table at the last check.
     done: BTreeSet<String>,
-    /// Why others have not.
+    /// Why the others lack it.
     trouble: BTreeMap<String, String>,
 }
 
@@ -120,7 +120,7 @@ struct Keeper {
     /// What makes the table anew.
     script: String,
     marks: BTreeSet<u32>,
-    /// Marks that are given no more, until all containers have heard of it.
+    /// Retired marks, kept until all containers are updated.
     gone: BTreeSet<u32>,
     /// Which containers have the table, and the generation of their rules since, if it is known.
     written: BTreeMap<String, Option<u32>>,
@@ -162,7 +162,7 @@ impl Keeper {
                 Ok(Err(_)) => return,
                 Err(_) => (pause * 2).min(EVERY),
             };
-            // Containers often come by the dozen.
+            // Containers often start in bursts.
             sleep(SETTLE_DELAY).await;
         }
     }
@@ -189,7 +189,7 @@ impl Keeper {
         let is_due = |port: &&String| is_round || !self.written.contains_key(*port);
         let mut missing: BTreeSet<String> = ports.iter().filter(is_due).cloned().collect();
         let found = behind(&self.netlink, &missing).await;
-        let unknown = |error: &_| debug!(%error, "this host's containers are not found");
+        let unknown = |error: &_| debug!(%error, "cannot find this host's containers");
         let found = found.inspect_err(unknown).unwrap_or_default();
         let writing = found.into_iter().map(|(ports, ns, _)| {
             let known = ports.first().and_then(|port| *self.written.get(port)?);
@@ -219,8 +219,8 @@ impl Keeper {
     }
 }
 
-/// Writes a table, unless nobody has changed any rule since the `known` generation of them. The present one comes back, if
-/// nobody else changed any meanwhile.
+/// Writes a table, unless no rule has changed since the `known` generation. Returns the current generation if no other
+/// program changed rules meanwhile.
 async fn write(
     ns: &NetNs,
     script: &str,
@@ -248,7 +248,7 @@ async fn generation(ns: &NetNs) -> Option<u32> {
 
 /// How often all containers are checked.
 const EVERY: Duration = Duration::from_secs(15);
-/// How soon after a failure it is tried again, at first: the interface of a new container may be on its way.
+/// The initial retry delay: a new container's interface may be about to appear.
 const RETRY: Duration = Duration::from_millis(100);
 const SETTLE_DELAY: Duration = Duration::from_millis(50);
 /// How many containers are written to at once.

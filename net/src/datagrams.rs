@@ -1,13 +1,13 @@
 //! Many datagrams in one system call, in and out.
 //!
-//! What a datagram costs in the kernel is mostly the way through it, and datagrams of one length to or
-//! from one address can go it together: the kernel (or the network card) segments the train on its way out and
-//! coalesces it on its way in. Trains are contiguous, so nothing is copied but by the kernel.
+//! Most of a datagram's cost is its trip through the kernel's stack. Datagrams of equal length to or from one address
+//! can make that trip as a batch (a train): the kernel or NIC segments it on send and coalesces it on receive. Batches
+//! are contiguous, so only the kernel copies data.
 //!
-//! A host may have several addresses. Each datagram comes with the one it was sent to, and can be sent from one: a
-//! filter or a NAT in between knows a conversation by both addresses.
+//! A host may have several addresses. Each received datagram reports its destination address, and a sender can choose
+//! the source address, because a firewall or NAT on the path identifies a flow by both addresses.
 //!
-//! Invariant: where the kernel cannot do it, the same datagrams go and come one by one, and from whatever address
+//! Invariant: without kernel support, the same datagrams are sent and received one by one, from a source address that
 //! the kernel chooses.
 #![allow(unsafe_code)]
 
@@ -26,12 +26,12 @@ mod inbox;
 
 pub use inbox::{Inbox, Received};
 
-/// The most datagrams the kernel takes in one train, by its `UDP_MAX_SEGMENTS` of old.
+/// Maximum datagrams per batch: `UDP_MAX_SEGMENTS` in older kernels.
 pub const MAX_TRAIN: usize = 64;
-/// The most bytes of a train: what fits into the length of one IP packet, headers off.
+/// Maximum bytes per batch: what fits in one IP packet, less headers.
 pub const MAX_TRAIN_BYTES: usize = 65_000;
 
-/// What became of a train.
+/// The result of sending a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Sent {
     /// Datagrams the kernel took.
@@ -42,8 +42,8 @@ pub struct Sent {
     pub too_long: usize,
 }
 
-/// Where datagrams go, and from which of our addresses; the kernel chooses one if that is not said, or if this host
-/// does not have it any more.
+/// Destination and source address of datagrams. The kernel picks the source if none is given or the host no longer has
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UdpPath {
     /// The receiver.
@@ -58,8 +58,8 @@ impl From<SocketAddr> for UdpPath {
     }
 }
 
-/// Sends the datagrams that stand one after another in `train`, each `size` bytes long but for the last, which
-/// may be shorter. Never waits: what there is no room for is not sent.
+/// Sends the consecutive datagrams in `train`, each `size` bytes long except the last, which may be shorter. Never
+/// blocks: datagrams that do not fit in the socket buffer are dropped.
 ///
 /// If the kernel refuses the train as such (a datagram is too long for a link, a link without checksums),
 /// they are sent one by one.
@@ -99,7 +99,7 @@ pub fn send_train(socket: &UdpSocket, train: &[u8], size: usize, way: UdpPath) -
 /// What the kernel said.
 pub fn send_from(socket: &UdpSocket, datagram: &[u8], way: UdpPath) -> io::Result<()> {
     match send_message(socket, datagram, None, way) {
-        // So it says of an address that is not ours.
+        // The kernel returns this error for a source address that is not local.
         Err(error) if way.from.is_some() && is_invalid(&error) => {
             send_now(socket, datagram, way.to).map(drop)
         }
@@ -120,7 +120,7 @@ fn send_message(
         iov_base: bytes.as_ptr().cast_mut().cast(),
         iov_len: bytes.len(),
     };
-    // SAFETY: all zeroes are a message without anything.
+    // SAFETY: all zeroes is a valid, empty message.
     let mut message: libc::msghdr = unsafe { MaybeUninit::zeroed().assume_init() };
     message.msg_name = to.as_ptr().cast_mut().cast();
     message.msg_namelen = to.len();
@@ -171,7 +171,7 @@ struct ControlMessages {
 impl ControlMessages {
     /// Appends a message, if there is room for it.
     fn push<T: Copy>(&mut self, level: i32, kind: i32, value: T) {
-        // SAFETY: these only compute.
+        // SAFETY: these only do arithmetic.
         let (space, whole) = unsafe {
             let size = size_of::<T>() as u32;
             (libc::CMSG_SPACE(size) as usize, libc::CMSG_LEN(size))
@@ -192,19 +192,19 @@ impl ControlMessages {
     }
 }
 
-/// So the kernel answers to what cannot be as it is said.
+/// Whether the kernel rejected the message's parameters.
 fn is_invalid(error: &io::Error) -> bool {
     [libc::EINVAL, libc::EADDRNOTAVAIL, libc::ENETUNREACH]
         .map(Some)
         .contains(&error.raw_os_error())
 }
 
-/// Whether there is only no room now; one by one there will be none either.
+/// Whether the socket buffer is full; sending one by one would fail too.
 fn no_room(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock || error.raw_os_error() == Some(libc::ENOBUFS)
 }
 
-/// Room for what the kernel says or is told beside the bytes, aligned as it must be.
+/// An aligned buffer for control messages.
 type Control = [u64; 16];
 
 #[cfg(test)]

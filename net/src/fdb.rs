@@ -1,4 +1,4 @@
-//! What the bridge knows of remote MACs.
+//! The bridge's forwarding database (FDB) entries for remote MACs.
 //!
 //! The router's port floods but does not learn, so without an entry every frame to a remote
 //! container would be copied to every local one. The router programs an entry for each remote MAC
@@ -6,8 +6,8 @@
 //! yields to a local container that turns up with the MAC. One for a MAC that was registered is
 //! *pinned*: it does not yield, or one frame would take the traffic of a container on another host over.
 //!
-//! What the bridge learned by itself, at the ports of local containers, can be asked for. A container fills
-//! these tables with as many MACs as it likes, so it is asked for one by one, not for all.
+//! MACs that the bridge learned on local containers' ports can be looked up. A container can fill the table with any
+//! number of MACs, so they are queried individually rather than dumped.
 
 use std::collections::BTreeMap;
 
@@ -39,8 +39,8 @@ pub async fn fdb_pin(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), 
     put(netlink, (mac, port), flags, STATIC).await
 }
 
-/// As if the bridge had learned the MAC of a container at its port, but the entry does not age. Frames to one that is silent
-/// would be flooded, and copies of a frame do not tell policies whether this host itself sent it.
+/// Adds an entry like a learned one for a container's MAC, but without ageing. Otherwise frames to a silent container
+/// would be flooded, and policies cannot tell from a flooded copy whether this host sent it.
 pub async fn fdb_keep(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), NetlinkError> {
     put(netlink, (mac, port), NeighbourFlags::Controller, STATIC).await
 }
@@ -63,7 +63,7 @@ async fn put(
     added.to(|| format!("add a bridge entry for {mac} at {port}"))
 }
 
-/// Takes such an entry back. That there is none is fine.
+/// Deletes such an entry. Succeeds if there is none.
 pub async fn fdb_del(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), NetlinkError> {
     let index = netlink.link_index(port).await?;
     let entry = entry(index, mac, NeighbourFlags::Controller);
@@ -89,18 +89,18 @@ pub async fn fdb_dump_extern(netlink: &Netlink, port: &str) -> Result<Vec<MacAdd
 /// What a bridge knows of one MAC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Known {
-    /// It was told where that is, by us or by an operator.
+    /// The entry was configured, by weft or an operator.
     Told,
     /// It has learned by itself that the MAC is behind the port with this number.
     Learned(u32),
-    /// The same, but that it does not forget it: see [`fdb_keep`].
+    /// The same, but the entry does not age: see [`fdb_keep`].
     Kept(u32),
 }
 
-/// Asks a bridge for one MAC; none if it does not know that. What this costs does not depend on how many it knows.
+/// Looks up one MAC on a bridge; `None` if unknown. The cost does not depend on the table's size.
 ///
 /// # Errors
-/// If there is no such bridge, or the kernel has no such question ([`has_no_find`]).
+/// If there is no such bridge, or the kernel does not support the lookup ([`has_no_find`]).
 pub async fn fdb_find(
     netlink: &Netlink,
     bridge: &str,
@@ -130,8 +130,8 @@ pub fn has_no_find(error: &NetlinkError) -> bool {
     error.errno() == Some(Errno::EOPNOTSUPP)
 }
 
-/// The MACs a bridge has learned by itself, and the numbers of the ports it has them at. All of them, which may
-/// take long: for kernels that do not know the question of [`fdb_find`].
+/// Dumps the MACs a bridge has learned, with their port indexes. This can be slow; it is the fallback for kernels that
+/// do not support [`fdb_find`].
 pub async fn fdb_dump_learned(
     netlink: &Netlink,
     bridge: &str,
@@ -169,7 +169,7 @@ pub(crate) async fn all(
     entries.await.to(action)
 }
 
-/// Whether an entry was put there by somebody.
+/// Whether an entry was configured rather than learned.
 fn is_told(entry: &NeighbourMessage) -> bool {
     let told = NeighbourFlags::ExtLearned | NeighbourFlags::Sticky;
     entry.header.flags.intersects(told)

@@ -1,24 +1,23 @@
-//! Lets frames between two ports of one of our bridges past the host's packet filter, and keeps it so.
+//! Keeps the host's packet filter from dropping frames between two ports of a weft bridge.
 //!
-//! Where the kernel shows bridged frames to the packet filter (`bridge-nf-call-iptables`, which is on
-//! where Docker runs), they meet the rules for forwarded packets, whose policy Docker makes DROP:
-//! containers on two hosts would not hear each other, without a word. One rule in each filter that may
-//! drop accepts what comes from the bridge and goes to the same bridge; nothing else is let through,
-//! and no setting of the host is changed.
+//! With `bridge-nf-call-iptables` on, as it is on Docker hosts, bridged frames traverse the forwarding rules, whose
+//! policy Docker sets to DROP. Traffic between containers on different hosts would be dropped silently. One rule in
+//! each filter that may drop accepts traffic that enters and leaves by the same bridge. Nothing else is allowed, and no
+//! host setting is changed.
 //!
 //! ```text
 //!   iptables, legacy or nft, IPv4 and IPv6     DOCKER-USER where FORWARD leads there, else FORWARD
 //!   nftables                                   each chain at the forward hook that drops by policy
 //!                                              or by its last rule; of the family `bridge` in any case
 //! ```
-//! Where the host is exposed, what is forwarded from the bridge and to it is accepted as well; what must not
-//! pass all the same is in [`crate::masquerade`].
+//! On an exposed host, traffic forwarded to and from the bridge is accepted too; the exceptions are in
+//! [`crate::masquerade`].
 //!
-//! An accept in one filter does not overrule a drop in another; that is why there may be several rules.
-//! Others (Docker, firewalld, people) flush what they take for theirs: a [`Guard`] looks again when
-//! something changed, also after the tables of our own.
+//! An accept in one filter does not override a drop in another, so several rules may be needed. Docker, firewalld and
+//! operators flush chains they consider their own, so a [`Guard`] rechecks the rules and weft's own tables after every
+//! change.
 //!
-//! Invariant: a rule is once in a filter, and only where something could be dropped.
+//! Invariant: a rule appears once per filter, and only in filters that could drop traffic.
 
 pub(crate) mod changes;
 mod error;
@@ -47,7 +46,7 @@ pub use error::ForwardError;
 use kept::SavedTable;
 use xtables::{Family, Kind};
 
-/// What was found.
+/// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Forwarding {
     /// Bridged frames meet no filter that drops.
@@ -83,8 +82,8 @@ impl Pass {
     }
 }
 
-/// Has the host's packet filters accept frames that cross `bridge`, where one sees them and may drop
-/// them; and what is forwarded from it and to it if the host `is_exposed` there.
+/// Makes the host's packet filters accept frames that cross `bridge`, wherever a filter sees and may drop them. If the
+/// host `is_exposed` there, also accepts traffic forwarded to and from it.
 ///
 /// # Errors
 /// [`ForwardError`]; whether frames pass depends on the host's other rules then.
@@ -93,7 +92,7 @@ pub async fn accept(bridge: &str, is_exposed: bool) -> Result<Forwarding, Forwar
     in_background(move || accept_all(&bridge, is_exposed)).await
 }
 
-/// Takes the rules back. Where there is none, or no tool, there is nothing to take back.
+/// Removes the rules. Does nothing if there are none or the tool is missing.
 pub async fn remove(bridge: &str) {
     // A guard that needs it makes it again.
     let _ = crate::nft::ask(routers::DELETE).await;
@@ -110,7 +109,7 @@ pub async fn bridges() -> BTreeSet<String> {
     listed.await.unwrap_or_default()
 }
 
-/// `-i weft …` or `iifname "weft" …`: who is let past stands behind the first words.
+/// `-i weft …` or `iifname "weft" …`: the bridge's name follows the first keyword.
 fn bridges_in(rules: impl Iterator<Item = String>) -> BTreeSet<String> {
     let named = |rule: String| {
         let mut words = rule.split_whitespace();
@@ -133,7 +132,7 @@ async fn remove_passes(bridge: &str, passes: &'static [Pass]) {
     let _ = removed.await;
 }
 
-/// Whose rules are kept in place.
+/// The bridges and settings whose rules are maintained.
 #[derive(Debug, Clone, Default)]
 struct Wanted {
     bridges: BTreeSet<String>,
@@ -144,7 +143,7 @@ struct Wanted {
     revision: u64,
 }
 
-/// What came of the last look.
+/// The result of the last check.
 #[derive(Debug, Clone, Default)]
 struct Outcome {
     /// The [`Wanted::revision`] that was looked at.
@@ -155,7 +154,7 @@ struct Outcome {
     exposing: Option<ForwardError>,
 }
 
-/// Rules of an exposed host on their way into the packet filter.
+/// A pending change to an exposed host's rules.
 #[derive(Debug)]
 pub struct RuleChange {
     revision: u64,
@@ -166,7 +165,7 @@ impl RuleChange {
     /// Waits until they are there.
     ///
     /// # Errors
-    /// They are not, which the guard goes on trying to mend.
+    /// The rules are not in place; the guard keeps retrying.
     pub async fn in_place(mut self) -> Result<(), ForwardError> {
         let done = self
             .outcomes
@@ -184,7 +183,7 @@ impl RuleChange {
     }
 }
 
-/// Keeps the rules of all our bridges in place while it is there.
+/// Keeps the rules for all weft bridges in place until dropped.
 #[derive(Debug)]
 pub struct Guard {
     wanted: watch::Sender<Wanted>,
@@ -193,8 +192,8 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Puts rules in, and puts them back whenever they are taken out. Tool calls run beside the caller, who
-    /// never waits for them.
+    /// Installs the rules, and reinstalls them whenever they are removed. Tools run in the background and never block
+    /// the caller.
     pub fn start() -> Self {
         let (sender, outcomes) = watch::channel(Outcome::default());
         let (wanted, those) = watch::channel(Wanted::default());
@@ -205,13 +204,13 @@ impl Guard {
         }
     }
 
-    /// Has frames cross this bridge, which is there.
+    /// Allows frames across this bridge, which must exist.
     pub fn add(&self, bridge: &str) {
         self.wanted
             .send_if_modified(|wanted| wanted.bridges.insert(bridge.to_owned()));
     }
 
-    /// Looks after IPv6 packets between containers as well, from now on.
+    /// Also maintains rules for IPv6 between containers from now on.
     pub fn expect_ipv6(&self) {
         self.wanted
             .send_if_modified(|wanted| !std::mem::replace(&mut wanted.ipv6, true));
@@ -223,8 +222,7 @@ impl Guard {
             .send_if_modified(|wanted| wanted.bridges.remove(bridge));
     }
 
-    /// Has packets pass and be translated as an exposed host wants it, or takes all that back. What is so already is
-    /// not looked at again.
+    /// Sets up forwarding and NAT for an exposed host, or removes them. An unchanged setting triggers no check.
     pub fn expose(&self, exposed: Option<Exposed>) -> RuleChange {
         let mut revision = 0;
         self.wanted.send_if_modified(|wanted| {
@@ -262,7 +260,7 @@ async fn keep(mut wanted: watch::Receiver<Wanted>, outcomes: watch::Sender<Outco
     let (mut translation, mut routers) = (SavedTable::default(), SavedTable::default());
     loop {
         let begun = Instant::now();
-        // Looked at before the rules, so that what changes meanwhile counts as a change.
+        // Snapshot before reading the rules, so that concurrent changes are detected.
         changes.note();
         let now = wanted.borrow_and_update().clone();
         for gone in before.bridges.difference(&now.bridges) {
@@ -323,8 +321,7 @@ async fn keep(mut wanted: watch::Receiver<Wanted>, outcomes: watch::Sender<Outco
             })
             .await;
         }
-        // What changes rules often changes many, and one look is enough for all. What we want ourselves is not
-        // to wait for that.
+        // Rule changes come in bursts, and one check covers them all. Our own changes skip this delay.
         let quiet = sleep(SETTLE_DELAY.max(rested - Instant::now()));
         tokio::select! {
             () = quiet => {}
@@ -333,7 +330,7 @@ async fn keep(mut wanted: watch::Receiver<Wanted>, outcomes: watch::Sender<Outco
     }
 }
 
-/// Has an exposed host's own table be as it should.
+/// Brings an exposed host's table up to date.
 async fn translate(exposed: &Exposed, table: &mut SavedTable) -> Result<Forwarding, ForwardError> {
     match table.keep(masquerade::LIST, exposed.script()).await {
         // There is nothing to translate, and hardly ever a Docker bridge to keep apart.
@@ -342,7 +339,7 @@ async fn translate(exposed: &Exposed, table: &mut SavedTable) -> Result<Forwardi
     }
 }
 
-/// Has the host forward what it translates.
+/// Enables IP forwarding for masqueraded traffic.
 fn lead_out(exposed: Option<&Exposed>) -> Result<Forwarding, ForwardError> {
     let mut subnets = exposed.iter().flat_map(|exposed| &exposed.masqueraded);
     if subnets.any(|subnet| subnet.addr.is_ipv4()) {
@@ -352,7 +349,7 @@ fn lead_out(exposed: Option<&Exposed>) -> Result<Forwarding, ForwardError> {
     Ok(Forwarding::NotFiltered)
 }
 
-/// Has no container make itself the host's IPv6 router.
+/// Prevents containers from becoming the host's IPv6 router.
 async fn shut_out(
     bridges: &BTreeSet<String>,
     table: &mut SavedTable,
@@ -386,7 +383,7 @@ fn accept_all(bridge: &str, is_exposed: bool) -> Result<Forwarding, ForwardError
     if filters.is_empty() && !nft::is_there() {
         return Err(ForwardError::NoTool);
     }
-    // One filter that refuses is no reason to leave frames to another.
+    // If one filter fails, still update the others.
     let (mut found, mut legible) = (Ok(Forwarding::NotFiltered), Vec::new());
     for filter in filters {
         let passes = passes(&[filter.family]);
@@ -403,7 +400,7 @@ fn accept_all(bridge: &str, is_exposed: bool) -> Result<Forwarding, ForwardError
     both(nft::accept(bridge, &all, &legible), found)
 }
 
-/// What two looks have found: the first trouble, else the greater change.
+/// Combines two results: the first error, or else the greater change.
 fn both(
     one: Result<Forwarding, ForwardError>,
     other: Result<Forwarding, ForwardError>,
@@ -413,7 +410,7 @@ fn both(
 
 /// Runs a tool; none if there is no such tool.
 fn run(tool: &str, arguments: &[&str]) -> Result<Option<Output>, ForwardError> {
-    // An ordinary user's path, which `su` keeps, leaves the second place out.
+    // An ordinary user's PATH, which `su` keeps, lacks /usr/sbin.
     for program in [tool.to_owned(), format!("/usr/sbin/{tool}")] {
         match Command::new(&program).args(arguments).output() {
             Ok(output) => return Ok(Some(output)),

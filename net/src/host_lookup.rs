@@ -1,4 +1,4 @@
-//! Addresses of other hosts by name, as the other programs of this host find them.
+//! Resolves host names the same way as other programs on this host.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -7,16 +7,16 @@ use std::process::Command;
 use tokio::net::lookup_host;
 use tokio::task::spawn_blocking;
 
-/// What `getent` ends with if it knows nobody of that name.
+/// The exit code of `getent` for an unknown name.
 const UNKNOWN: i32 = 2;
 
 /// The addresses of a host, each with the port.
 ///
-/// A statically linked program cannot load what the host's C library may look names up with (mDNS, LDAP,
-/// systemd-resolved), so it has `getent` do that. Where there is none, there is nothing to load, either.
+/// A static binary cannot load the C library's NSS modules (mDNS, LDAP, systemd-resolved), so it runs `getent`. A host
+/// without `getent` has no modules to load either.
 ///
 /// # Errors
-/// Nobody can be asked, or there is no such host.
+/// No resolver is reachable, or there is no such host.
 pub async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let is_address = host.contains(':') || host.parse::<IpAddr>().is_ok();
     if cfg!(target_feature = "crt-static") && !is_address {

@@ -1,23 +1,23 @@
-//! Everything weft asks of Linux: the bridge, its TAP port, the containers' interfaces, network
-//! namespaces, the UDP socket frames travel by, the firewall.
+//! weft's interface to Linux: the bridge, its TAP port, container interfaces, network namespaces, the UDP socket that
+//! carries frames, and the firewall.
 //!
-//! The kernel is spoken to by netlink ([`Netlink`], asynchronous) and by files and system calls;
-//! only the firewall needs a tool (`nft`). Nothing here knows of peers, sessions or rings: what is
-//! done is decided above, and each step says in its error what was refused and what to do about it.
+//! It talks to the kernel through netlink ([`Netlink`], asynchronous), files and system calls; only the firewall needs
+//! a tool (`nft`). This crate knows nothing of peers, sessions or rings: higher layers make the decisions. Each error
+//! says what was refused and how to fix it.
 //!
 //! * [`bridge`], [`fdb`]: the switch all local containers are plugged into, and what it knows of
 //!   remote MACs.
 //! * [`tap`], [`taps`], [`udp`]: where frames come from and go to; synchronous, for plain threads.
-//! * [`vxlan`]: frames from kernel to kernel, and who may send them; [`packet`]: frames past the kernel.
-//! * [`attach`]: a container's interface; [`ports`]: whose are there.
-//! * [`resolver_address`]: where containers ask for names.
+//! * [`vxlan`]: kernel-to-kernel forwarding and its firewall; [`packet`]: packet sockets.
+//! * [`attach`]: a container's interface; [`ports`]: which containers' ports exist.
+//! * [`resolver_address`]: where containers send DNS queries.
 //! * [`netns`]: doing things in another network namespace.
 //! * [`bridge_link`]: another bridge of the host on the same Ethernet.
-//! * [`forward`]: past the host's packet filter.
-//! * [`overlap`]: the host's routes that addresses of ours would be in the way of.
-//! * [`ownership`]: which links are weft's; [`upkeep`]: what was made stays made.
+//! * [`forward`]: lets frames through the host's packet filter.
+//! * [`overlap`]: host routes that conflict with weft's addresses.
+//! * [`ownership`]: which links are weft's; [`upkeep`]: repairs them.
 //! * [`gateway`]: the addresses of gateways, and routes to them in containers.
-//! * [`masquerade`]: address translation for an exposed host; [`ruleset`]: a table of rules that stays as it is ordered;
+//! * [`masquerade`]: address translation for an exposed host; [`ruleset`]: keeps an nftables table as configured;
 //!   [`container_rules`]: the same in containers.
 //! * [`sandbox`]: processes in namespaces of their own, for `weft lab`.
 //! * [`executor`]: a thread's tokio runtime; [`files`]: deleting and replacing files; [`process`]: `/proc`.

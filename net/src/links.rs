@@ -32,7 +32,7 @@ impl Netlink {
         added.to(|| format!("add the bridge {name}"))
     }
 
-    /// The same for a bridge that is gone, with the number it had unless something else has that by now.
+    /// Recreates a deleted bridge, with its former index if that is still free.
     pub(crate) async fn add_bridge_again(
         &self,
         name: &str,
@@ -58,7 +58,7 @@ impl Netlink {
         added.to(|| format!("add the veth pair {one} and {other}"))
     }
 
-    /// Removes a link, and with one end of a veth pair the other. That there is none is fine.
+    /// Deletes a link; deleting one end of a veth pair deletes both. Succeeds if there is no such link.
     pub async fn del_link(&self, name: &str) -> Result<(), NetlinkError> {
         let Some(link) = self.find_link(name).await? else {
             return Ok(());
@@ -94,7 +94,7 @@ impl Netlink {
             .await
     }
 
-    /// Writes down at a container's end which bridge it belongs to, so that it finds back there.
+    /// Records a container end's bridge in its link group, so that it can be reconnected.
     pub(crate) async fn set_group(&self, name: &str, group: u32) -> Result<(), NetlinkError> {
         let group = LinkAttribute::Group(group);
         let change = change(name)?.append_extra_attribute(group);
@@ -102,7 +102,7 @@ impl Netlink {
             .await
     }
 
-    /// Has containers' ends belong to bridges, each by name. Whoever looks after links moves them there.
+    /// Assigns containers' host ends to bridges, by name. The upkeep task then moves them.
     ///
     /// # Errors
     /// If the kernel does not list its links, or refuses.
@@ -184,8 +184,7 @@ impl Netlink {
             .await
     }
 
-    /// Has a bridge send frames that came from this port back to it, too. A container behind a service that asks the
-    /// service may get its own question.
+    /// Enables hairpin mode on a port: a backend that connects to its own service may receive its own request.
     ///
     /// # Errors
     /// If there is no such link, or it is no port of a bridge.
@@ -250,7 +249,7 @@ impl Netlink {
         .await
     }
 
-    /// Sets what of `conf` is not 0 for IPv4 on a link.
+    /// Applies the non-zero IPv4 settings in `conf` to a link.
     pub(crate) async fn set_ipv4(
         &self,
         name: &str,
@@ -263,7 +262,7 @@ impl Netlink {
         self.apply(change, action).await
     }
 
-    /// The number of a link.
+    /// The index of a link.
     pub async fn link_index(&self, name: &str) -> Result<u32, NetlinkError> {
         self.link(name).await.map(|link| link.header.index)
     }
@@ -290,7 +289,7 @@ impl Netlink {
         Ok(links.map(|link| name_of(&link).to_owned()).collect())
     }
 
-    /// The number by which links of this namespace speak of another one, if they do.
+    /// The id by which this namespace refers to another, if it has one.
     pub(crate) async fn namespace_id(&self, ns: &NetNs) -> Result<Option<i32>, NetlinkError> {
         let mut question = NsidMessage::default();
         let fd = NsidAttribute::Fd(ns.as_fd().as_raw_fd().cast_unsigned());
@@ -423,8 +422,8 @@ pub(crate) fn is_kind(link: &LinkMessage, kind: &InfoKind) -> bool {
     info.any(|info| matches!(info, LinkInfo::Kind(found) if found == kind))
 }
 
-/// Waits until the bridge forwards what comes in by a port: the kernel says so to itself a moment
-/// after the port is up. After a quarter of a second it is no matter of moments, so we go on.
+/// Waits until the bridge forwards frames from a port, which happens shortly after the port comes up. Gives up after a
+/// quarter of a second.
 pub(crate) async fn wait_until_forwarding(netlink: &Netlink, port: &str) {
     let forwarding = InfoBridgePort::State(BridgePortState::Forwarding);
     for _ in 0..125 {

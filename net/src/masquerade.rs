@@ -7,24 +7,23 @@
 //!   from C to elsewhere     masquerade: the world cannot answer an address of C
 //!   from elsewhere to C     masquerade: containers have no way back to the world
 //! ```
-//! Where the host is the containers' gateway they do have one, so whoever comes by a published port or a service
-//! (`ct status dnat`) keeps its address. The host itself does not: other hosts' containers could not answer one of
-//! its addresses outside of C.
+//! If the host is the containers' gateway they do have a return route, so clients of a published port or a service (`ct
+//! status dnat`) keep their source address. The host's own traffic is still masqueraded: containers on other hosts
+//! could not reply to its addresses outside C.
 //!
-//! An exposed host is a router between the bridge and the rest of the world. That is no way between the
-//! network and Docker's own bridges, whose containers were never put on it: only what is published passes.
+//! An exposed host routes between the bridge and the outside world. It must not connect the network to Docker's own
+//! bridges, whose containers were never attached: only traffic to published ports passes.
 //!
 //! ```text
 //!   of a connection that is there, or to a published port     as other rules say
 //!   between the bridge and one of Docker's                    drop
 //! ```
 //!
-//! Nor do containers get to what only hosts are to reach, the router's control port: without a password whoever does is a peer.
+//! Containers are also blocked from the router's control port: without a password, anyone who reaches it is a peer.
 //!
-//! What else is forwarded is not decided here: `net.ipv4.ip_forward`, which is switched on for it, and other rules of the host
-//! are a matter of `forward`.
+//! Other forwarding is handled by `forward`, including enabling `net.ipv4.ip_forward` and the host's other rules.
 //!
-//! Invariant: each change is one transaction of `nft`; at no time is only a part of the rules there.
+//! Invariant: each change is one `nft` transaction, so the rules are never partly applied.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -58,12 +57,12 @@ pub enum MasqueradeError {
     },
 }
 
-/// A host with addresses in the network.
+/// A host with its own addresses on the network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exposed {
     /// Where they are.
     pub bridge: String,
-    /// The TCP port that is shut to whoever comes by the bridge.
+    /// The TCP port that is blocked for traffic from the bridge.
     pub control_port: u16,
     /// The subnets whose addresses are translated.
     pub masqueraded: Vec<Masqueraded>,
@@ -76,11 +75,11 @@ pub struct Masqueraded {
     pub addr: IpAddr,
     /// The length of its prefix.
     pub prefix: u8,
-    /// Whether the host is its containers' way to the rest of the world.
+    /// Whether the host is the default gateway for the subnet's containers.
     pub is_gateway: bool,
 }
 
-/// Takes all translation back. Where there is no `nft` there is nothing to take back.
+/// Removes all NAT rules. Does nothing if `nft` is missing.
 ///
 /// # Errors
 /// [`MasqueradeError`]; then everything is as it was.

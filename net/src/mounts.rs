@@ -18,16 +18,16 @@ use crate::sandbox::remedy;
 #[derive(Debug, Error)]
 #[error("cannot mount {what} on {target}: {source}{}", remedy(.source.kind()))]
 pub struct MountError {
-    /// The thing.
+    /// The source.
     pub what: String,
-    /// The place.
+    /// The mount point.
     pub target: PathBuf,
     /// How it failed.
     pub source: io::Error,
 }
 
-/// From here on our mounts stay in our mount namespace; those of the system still reach us, so that
-/// what it unmounts is not held.
+/// Stops our mounts from propagating out of this mount namespace. The system's still propagate in, so we do not pin
+/// what it unmounts.
 pub fn cut_off() -> Result<(), MountError> {
     let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;
     mount(None::<&str>, "/", None::<&str>, flags, None::<&str>)

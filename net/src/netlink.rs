@@ -1,8 +1,7 @@
-//! The way to the kernel's routing and link tables.
+//! Access to the kernel's routing and link tables.
 //!
-//! A [`Netlink`] belongs to the network namespace its socket was opened in, wherever it is used
-//! from afterwards. Invariant: every refusal of the kernel comes back with what was asked for and,
-//! where something can be done about it, what that is.
+//! A [`Netlink`] stays bound to the network namespace in which its socket was opened. Invariant: every kernel error is
+//! returned with the attempted action and, if there is one, a remedy.
 
 use std::io;
 use std::sync::Arc;
@@ -24,10 +23,10 @@ pub struct Netlink {
     dumping: Arc<Mutex<()>>,
 }
 
-/// Why the kernel did not do what was asked.
+/// Why a netlink request failed.
 #[derive(Debug, Error)]
 pub enum NetlinkError {
-    /// There is no socket to ask through.
+    /// The socket cannot be opened.
     #[error("cannot open a netlink socket: {0}")]
     Open(#[source] io::Error),
     /// No link has this name.
@@ -44,7 +43,7 @@ pub enum NetlinkError {
         /// Its answer.
         errno: Errno,
     },
-    /// The kernel's answer was none we understand, or there was none.
+    /// The kernel's reply was missing or not understood.
     #[error("cannot {action}: {source}")]
     Answer {
         /// What was asked.

@@ -103,7 +103,7 @@ pub fn run_in<T: Send>(ns: &NetNs, f: impl FnOnce() -> T + Send) -> io::Result<T
     on_thread(|| ns.enter().map(|()| f()))?
 }
 
-/// [`run_in`] for callers that must not be held up.
+/// [`run_in`] for callers that must not block.
 ///
 /// # Errors
 /// As [`run_in`].
@@ -126,16 +126,16 @@ fn on_thread<T: Send>(f: impl FnOnce() -> T + Send) -> io::Result<T> {
     })
 }
 
-/// Why nothing was done in a namespace.
+/// Why work in a namespace did not run.
 #[derive(Debug, Error)]
 pub enum EnterError {
     /// No thread, or no runtime on it.
     #[error("cannot start a thread for another network namespace: {0}")]
     Thread(#[source] io::Error),
-    /// The namespace would not have us.
+    /// The namespace cannot be entered.
     #[error("cannot enter the network namespace: {0}{hint}", hint = remedy(.0))]
     Enter(#[source] io::Error),
-    /// No socket there.
+    /// A netlink socket cannot be opened there.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
     /// It ended without a result.

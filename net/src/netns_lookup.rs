@@ -1,7 +1,7 @@
 //! Finds the network namespace of a container by the host's end of its interface, whichever program made them.
 //!
-//! The kernel says by which number the host knows the namespace at the other end of a veth pair. Those that have a number are
-//! found where engines leave them, and at processes.
+//! The kernel reports the id of the namespace at the other end of a veth pair. Namespaces are searched for in the
+//! engines' directories and among running processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

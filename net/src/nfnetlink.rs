@@ -16,7 +16,7 @@ pub(crate) fn generation() -> Option<u32> {
     is_it.then(|| u32::from_be_bytes(number))
 }
 
-/// Has the kernel forget the flows with this mark, so that their next packets are looked at as if they were the first.
+/// Deletes the tracked flows with this mark, so that their next packets are evaluated as new.
 pub(crate) fn forget_flows(mark: u32) {
     let attribute = |kind: u16, value: u32| {
         let head = [8_u16.to_ne_bytes(), kind.to_ne_bytes()].concat();

@@ -1,4 +1,4 @@
-//! Scripts for `nft`, each of which the kernel carries out whole or not at all, and within a time.
+//! Runs `nft` scripts, each atomically and with a timeout.
 
 use std::ffi::OsStr;
 use std::io::{self, Write as _};
@@ -14,13 +14,13 @@ use tokio::time::timeout;
 
 use crate::netns::{NetNs, run_in_background};
 
-/// Why a script was not carried out; then everything is as it was.
+/// Why a script was not applied; nothing was changed.
 #[derive(Debug, Error)]
 pub(crate) enum NftError {
     /// There is no such tool.
     #[error("there is no `nft` on this host")]
     NoTool,
-    /// It cannot be run, or does not end; then it may have been carried out all the same.
+    /// `nft` cannot be run, or timed out; the script may still have been applied.
     #[error("cannot run `nft`: {0}")]
     Run(#[source] io::Error),
     /// It or the kernel refused.
@@ -54,7 +54,7 @@ pub(crate) async fn apply_in_background(script: String) -> Result<(), NftError> 
         .map(drop)
 }
 
-/// Asks by these words, and gives back what is printed.
+/// Runs `nft` with these arguments and returns its output.
 pub(crate) async fn ask(words: &[&str]) -> Result<String, NftError> {
     let printed = call(None, words, String::new(), BACKGROUND_TIMEOUT).await?;
     Ok(String::from_utf8_lossy(&printed).into_owned())
@@ -86,7 +86,7 @@ async fn call(
         child.wait_with_output()
     });
     let Ok(finished) = timeout(within, finished).await else {
-        // With whatever it has started. It is not waited for: it may hang in the kernel.
+        // Kill its whole process group. Do not wait for it: it may hang in the kernel.
         let _ = killpg(group, Signal::SIGKILL);
         let said = format!(
             "it did not end within {} s; is the host's rule set very large?",
@@ -115,14 +115,14 @@ fn start(words: &[impl AsRef<OsStr>]) -> io::Result<Child> {
             .process_group(0)
             .spawn()
     };
-    // An ordinary user's path, which `su` keeps, leaves the second place out.
+    // An ordinary user's PATH, which `su` keeps, lacks /usr/sbin.
     match start("nft") {
         Err(error) if error.kind() == io::ErrorKind::NotFound => start("/usr/sbin/nft"),
         started => started,
     }
 }
 
-/// What a tool said, of which the rest is seldom of use.
+/// The first line of a tool's error output; the rest is rarely useful.
 pub(crate) fn first_line(stderr: &[u8]) -> String {
     let text = String::from_utf8_lossy(stderr);
     text.lines()

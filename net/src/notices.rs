@@ -1,7 +1,7 @@
-//! What the kernel tells everybody who listens when something changed.
+//! Change notifications from the kernel.
 //!
-//! Only that it did is of interest, and what changed is looked at afterwards. So one message is as good as
-//! many, and a socket that overflows has lost nothing.
+//! Only the fact of a change matters; the state is read afterwards. So one message is as good as many, and a socket
+//! overflow loses nothing.
 #![expect(unsafe_code, reason = "waiting for a descriptor")]
 
 use std::io;
@@ -13,8 +13,8 @@ use nix::sys::socket::{
 };
 use tokio::io::unix::AsyncFd;
 
-/// A socket that is told of changes in this network namespace. The default has no socket and never reports a change,
-/// for kernels that refuse one.
+/// A socket that receives change notifications for this network namespace. The default, for kernels that refuse one,
+/// has no socket and never reports a change.
 #[derive(Debug, Default)]
 pub(crate) struct Notices(Option<AsyncFd<OwnedFd>>);
 
@@ -29,7 +29,7 @@ impl Notices {
         Ok(Self(Some(registered?)))
     }
 
-    /// Forgets what was told so far.
+    /// Discards pending notifications.
     pub(crate) fn drain(&self) {
         let Some(socket) = &self.0 else { return };
         // Else the next wait would end at once.
@@ -46,7 +46,7 @@ impl Notices {
         }
     }
 
-    /// Waits until something is told.
+    /// Waits for a notification.
     pub(crate) async fn next(&self) {
         let Some(socket) = &self.0 else {
             return std::future::pending().await;

@@ -1,4 +1,4 @@
-//! Routes that weft would be in the way of.
+//! Finds routes that conflict with weft's addresses.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -122,7 +122,7 @@ fn is_for_all(rule: &RuleMessage) -> bool {
     is_inverted || !rule.attributes.iter().any(is_special)
 }
 
-/// Whether somebody else passes packets on that go by a route.
+/// Whether a route has a gateway.
 fn has_gateway(route: &RouteMessage) -> bool {
     let is_gateway =
         |part: &RouteAttribute| matches!(part, RouteAttribute::Gateway(_) | RouteAttribute::Via(_));

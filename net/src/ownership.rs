@@ -1,7 +1,7 @@
 //! Which links of this host weft made: no others are changed, taken over or deleted.
 //!
-//! They say so by a note, which `ip link` shows as `alias`. The first release left none at the links of the default network;
-//! those are known by an MTU that nobody else gives such links.
+//! They are marked with a note, which `ip link` shows as `alias`. The first release did not mark the default network's
+//! links; those are recognised by their unusual MTU.
 
 use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
 
@@ -36,8 +36,8 @@ pub async fn remove(netlink: &Netlink, name: &str) -> Result<bool, NetlinkError>
     }
 }
 
-/// Refuses a bridge or TAP that is not ours to change. One that is down, of no bridge and without ports or addresses is of no
-/// use to anybody yet.
+/// Rejects a bridge or TAP that weft does not own. One that is down and has no master, ports or addresses counts as
+/// unused.
 ///
 /// # Errors
 /// [`BridgeError::Foreign`] and [`BridgeError::ForeignTap`].
@@ -81,7 +81,7 @@ pub(crate) fn is_marked(link: &LinkMessage) -> bool {
     }
 }
 
-/// A bridge of the first release shows in its port.
+/// A first-release bridge is recognised by its port.
 fn is_among_ours(link: &LinkMessage, links: &[LinkMessage]) -> bool {
     let is_port = |port: &&LinkMessage| master_of(port) == Some(link.header.index);
     let mut ports = links.iter().filter(is_port);

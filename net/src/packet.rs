@@ -1,5 +1,4 @@
-//! Whole frames past the kernel's network layers: sent out of one link, or taken as they come up
-//! through one.
+//! Packet sockets: send or receive whole frames on one link, bypassing the kernel's network layers.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -46,7 +45,7 @@ pub struct PacketReceiver(AsyncFd<OwnedFd>);
 impl PacketReceiver {
     /// Begins to take frames of one ethertype that are addressed to the link. To be called on a tokio runtime.
     ///
-    /// What everybody gets is left out, so that whoever floods a network fills no room here.
+    /// Broadcast and multicast frames are excluded, so that a flood cannot fill the buffer.
     ///
     /// # Errors
     /// If packet sockets are not allowed here, or there is no such link.
@@ -54,8 +53,8 @@ impl PacketReceiver {
         Self::listen(index, ethertype, &FOR_THIS_LINK)
     }
 
-    /// Begins to take the beginnings of frames that say who talks to whom, whoever they are for: of TCP how a
-    /// connection begins and ends, so that streams cost nothing, and all else of IP and ARP. To be called on a tokio runtime.
+    /// Starts capturing the headers that identify flows, whatever their destination: for TCP only connection setup and
+    /// teardown, so that streams cost nothing, plus all other IP and ARP. Call this on a tokio runtime.
     pub fn watch(index: u32) -> io::Result<Self> {
         Self::listen(index, libc::ETH_P_ALL as u16, &WHO_TALKS)
     }
@@ -63,14 +62,14 @@ impl PacketReceiver {
     /// Begins to take all frames whole, whoever they are for. To be called on a tokio runtime.
     pub fn capture(index: u32) -> io::Result<Self> {
         let receiver = Self::listen(index, libc::ETH_P_ALL as u16, &NOT_OUTGOING)?;
-        // More than the host's limit allows is not had, and no error.
+        // The kernel silently caps this at the host's limit.
         socket2::SockRef::from(receiver.0.get_ref()).set_recv_buffer_size(CAPTURE_BUFFER)?;
         Ok(receiver)
     }
 
     fn listen(index: u32, ethertype: u16, filter: &[SockFilter]) -> io::Result<Self> {
         let PacketSender(socket) = PacketSender::new()?;
-        // What waits for a reader that is late need not be much.
+        // A small backlog is enough for a slow reader.
         socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
         socket.attach_filter(filter)?;
         // So that the kernel makes no copies of what goes out by the link; the filters leave it out anyway.
@@ -86,7 +85,7 @@ impl PacketReceiver {
         Ok(Self(registered?))
     }
 
-    /// Waits for the next frame, of which the buffer takes as much as it holds; says how much.
+    /// Waits for the next frame, truncated to fit the buffer; returns the length read.
     pub async fn next(&self, buf: &mut [u8]) -> io::Result<usize> {
         let take = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), buf, MsgFlags::MSG_DONTWAIT)?);
         self.0.async_io(COMES, take).await
@@ -166,7 +165,7 @@ const fn instruction(code: u32, k: u32) -> SockFilter {
     SockFilter::new(code as u16, 0, 0, k)
 }
 
-/// Room for a moment of a fast stream.
+/// Enough to buffer a fast stream briefly.
 const CAPTURE_BUFFER: usize = 16 << 20;
 /// Room for some dozens of frames.
 const RECEIVE_BUFFER: usize = 128 * 1024;

@@ -52,7 +52,7 @@ impl PortWatch {
         }
     }
 
-    /// A link of this name is about to be made: that there was one before means nothing for it.
+    /// Announces that a link of this name is about to be created, so that an earlier one of that name is disregarded.
     pub fn expect(&self, port: &str) {
         let mut state = lock(&self.state);
         state.expected += 1;
@@ -78,7 +78,7 @@ async fn look(
     state: Arc<Mutex<State>>,
 ) {
     let notices = Notices::listen(SockProtocol::NetlinkRoute, LINKS)
-        .inspect_err(|error| debug!(%error, "containers that end are noticed late"))
+        .inspect_err(|error| debug!(%error, "container exits will be detected late"))
         .unwrap_or_default();
     loop {
         tokio::select! {
@@ -95,7 +95,7 @@ async fn look(
     }
 }
 
-/// Notes which links there are; not if one was expected meanwhile, which they may be older than.
+/// Records the existing links, unless one was announced meanwhile, since the list may predate it.
 async fn note_links(
     netlink: &Netlink,
     prefix: &str,

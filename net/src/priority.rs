@@ -28,7 +28,7 @@ thread_local! {
 /// Gives the calling thread the highest priority that weft uses.
 ///
 /// # Errors
-/// Without the capability `CAP_SYS_NICE`. All works without, only slower.
+/// Without the capability `CAP_SYS_NICE`. Everything still works, but more slowly.
 pub fn raise_highest() -> io::Result<()> {
     set(HIGHEST)
 }

@@ -3,7 +3,7 @@
 //! Startup runs most of a program once: it reads settings, sets up links, asks Docker. The kernel keeps the pages that
 //! this touched as long as the process lives. After their release a page is read from the file again if it is needed.
 //!
-//! Invariant: only pages that are what the file says are given back, never one that was written to.
+//! Invariant: only pages identical to the file are released, never modified ones.
 #![allow(unsafe_code)]
 
 use std::fs;

@@ -1,5 +1,5 @@
-//! Where containers ask for names: at a [`station`] of the resolver's own, or, where none can be made, at an
-//! address that the host's bridges have, with routes for the answers.
+//! Where containers send DNS queries: to the resolver's own [`station`] or, if none can be created, to an address on
+//! the host's bridges, with routes for the replies.
 
 pub mod redirected;
 pub mod station;
@@ -68,8 +68,8 @@ pub async fn dns_address(
     Ok(())
 }
 
-/// Whether all of what [`dns_address`] does is there. It costs less, and tells nobody who watches the host's
-/// addresses and routes of changes that are none.
+/// Whether everything that [`dns_address`] sets up is in place. This is cheaper, and causes no spurious address or
+/// route notifications.
 pub async fn is_in_place(
     netlink: &Netlink,
     bridges: &[&str],
@@ -90,7 +90,7 @@ pub async fn is_in_place(
     )
 }
 
-/// Takes back all that was done on the host's side for a resolver. That there is nothing of it is fine.
+/// Removes all host-side configuration for a resolver. Succeeds if there is none.
 pub async fn remove_dns_address(
     netlink: &Netlink,
     bridge: &str,
@@ -162,8 +162,8 @@ fn source_of(rule: &RuleMessage) -> Option<(IpAddr, u8)> {
     Some((addr?, rule.header.src_len))
 }
 
-/// The routing table and the rule's priority for the resolver's answers: the number of weft's ports,
-/// so that who sees it in `ip rule` knows whose it is.
+/// The routing table and rule priority for the resolver's replies: weft's port number, which makes it recognisable in
+/// `ip rule`.
 const DNS_TABLE: u32 = 6783;
 const DNS_PRIORITY: u32 = 6783;
 

@@ -21,7 +21,7 @@ use crate::forward::changes::{Changes, rest_after};
 use crate::nfnetlink;
 use crate::nft::{self, NftError};
 
-/// Why the rules that are wanted are not in force; those of before are, if there were any.
+/// Why the desired rules are not in force. Any earlier rules still apply.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RulesetError {
     /// There is no tool to do it with.
@@ -45,7 +45,7 @@ impl From<NftError> for RulesetError {
 /// levels, and one of the highest level has nothing that needs it.
 pub type Parts = BTreeMap<(u8, String), [String; 2]>;
 
-/// What makes them.
+/// Builds the parts.
 type Make = Arc<dyn Fn() -> Parts + Send + Sync>;
 
 /// The name of a table with its family, and words for `nft` that print a part of it if it is there.
@@ -73,14 +73,14 @@ impl std::fmt::Debug for Order {
     }
 }
 
-/// What became of the last order that was carried out, or failed.
+/// The result of the last update.
 #[derive(Debug, Clone, Default)]
 struct Outcome {
     number: u64,
     trouble: Option<RulesetError>,
 }
 
-/// Rules on their way into the packet filter.
+/// A pending rule change.
 #[derive(Debug)]
 pub struct Ordered {
     number: u64,
@@ -88,7 +88,7 @@ pub struct Ordered {
 }
 
 impl Ordered {
-    /// Whether they, or later ones, are in force, or could not be.
+    /// Whether these rules or later ones are in force, or have failed.
     pub fn is_in_force(&self) -> bool {
         self.outcomes.borrow().number >= self.number
     }
@@ -96,7 +96,7 @@ impl Ordered {
     /// Waits until they, or later ones, are in force.
     ///
     /// # Errors
-    /// They are not. It is tried again every five seconds.
+    /// They are not in force. The update is retried every five seconds.
     pub async fn in_force(mut self) -> Result<(), RulesetError> {
         let done = self
             .outcomes
@@ -114,9 +114,8 @@ impl Ordered {
 }
 
 impl Ruleset {
-    /// Waits for orders about a table, with its family. `look` are words for `nft` that print a part of it if it is there.
-    /// Rules of an earlier run stay as they are for `grace`, until it is known again what they
-    /// should be.
+    /// Starts maintaining `table`, which includes its family. `look` holds `nft` arguments that print part of it if it
+    /// exists. Rules from an earlier run are kept for `grace`, until the desired rules are known again.
     pub fn start(table: &'static str, look: &'static [&'static str], grace: Duration) -> Self {
         Self::start_or_warn((table, look), grace, None)
     }
@@ -132,7 +131,7 @@ impl Ruleset {
         }
     }
 
-    /// Has the table consist of these parts, which are made beside the caller; without any there is none.
+    /// Sets the table's parts, which are built in the background. With no parts, the table is removed.
     pub fn order(&self, make: impl Fn() -> Parts + Send + Sync + 'static) -> Ordered {
         let mut number = 0;
         self.orders.send_modify(|order| {
@@ -152,7 +151,7 @@ impl Ruleset {
     }
 }
 
-/// A table that is always written whole, of rules that hardly a host without `nft` needs.
+/// A table that is always written whole, with rules that a host without `nft` rarely needs.
 #[derive(Debug)]
 pub(crate) struct OptionalTable {
     name: &'static str,
@@ -185,12 +184,12 @@ impl OptionalTable {
 
     /// Takes it away, and waits for that.
     pub(crate) async fn end(self) {
-        // What is wrong was said.
+        // The error was already logged.
         let _ = self.rules.order(Parts::new).in_force().await;
     }
 }
 
-/// What `nft` prints when it is asked by these words; none if there is nothing, or no such tool.
+/// The output of `nft` for these arguments; `None` if there is nothing to list or the tool is missing.
 pub async fn print(words: &'static [&'static str]) -> Option<String> {
     nft::ask(words).await.ok()
 }
@@ -208,7 +207,7 @@ fn none_of(table: &str) -> String {
     format!("add table {table}\ndelete table {table}\n")
 }
 
-/// What makes a table of these parts of one that has those of `before`.
+/// The script that changes a table from the parts in `before` to `parts`.
 pub(crate) fn change(table: &str, before: &Parts, parts: &Parts) -> String {
     let fresh = parts.iter().filter(|(name, _)| !before.contains_key(name));
     let made: String = fresh.map(|(_, [made, _])| made.as_str()).collect();
@@ -241,12 +240,12 @@ async fn keep(
     if print(look).await.is_some() {
         sleep_until(until).await;
     }
-    // Before the rules, so that whatever becomes of them counts as a change.
+    // Subscribe before writing the rules, so that no change to them is missed.
     let mut changes = Changes::watch();
     // What is in force, as far as is known, how `nft` prints it, and in which generation of the host's rules it did.
     let (mut before, mut there, mut seen) = (Parts::new(), None, None);
     let mut is_second_try = false;
-    // When it is looked again at what others change.
+    // The earliest time to check for other programs' changes again.
     let mut rested = Instant::now();
     loop {
         let order = orders.borrow_and_update().clone();
@@ -305,8 +304,8 @@ async fn keep(
             let ours = generation.map(|before| before.wrapping_add(1));
             let printed = contents((table, look)).await;
             seen = nfnetlink::generation();
-            // Whatever else was changed meanwhile may have been in the table, and is no measure for later, unless it comes to
-            // the same twice.
+            // A concurrent change may have touched the table, so trust this listing as a baseline only if it is the
+            // same twice.
             let is_twice = is_second_try && printed.is_some() && printed == there;
             is_sure = seen == ours || is_twice;
             there = printed;
@@ -334,11 +333,11 @@ async fn keep(
                     let begun = Instant::now();
                     seen = nfnetlink::generation();
                     if contents((table, look)).await != there {
-                        info!("another program changed the nftables table {table}: it is written anew");
+                        info!("another program changed the nftables table {table}: rewriting it");
                         before = Parts::new();
                         break;
                     }
-                    // What changes rules often changes many; one look is enough for all, and a long one is taken seldom.
+                    // Rule changes come in bursts: one check covers them all, and slow checks run less often.
                     rested = Instant::now() + SETTLE_DELAY.max(rest_after(begun.elapsed()));
                 }
             }
@@ -352,9 +351,9 @@ async fn changed(changes: &mut Changes, rested: Instant) {
     changes.next().await;
 }
 
-/// How long somebody waits for rules to be in force.
+/// How long a caller waits for rules to be in force.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long after a failure it is tried again.
+/// The retry delay after a failure.
 const RETRY: Duration = Duration::from_secs(5);
 /// The same where a missing `nft` does little harm.
 const TOOL_RETRY: Duration = Duration::from_secs(60);

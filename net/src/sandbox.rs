@@ -253,13 +253,12 @@ fn to_pid(pid: u32) -> io::Result<Pid> {
         .ok_or_else(|| io::Error::from(Errno::ESRCH))
 }
 
-/// The duty of a process number 1: takes leave of every child that ends, its own and the orphans,
-/// for ever.
+/// Acts as PID 1: reaps children and orphans forever.
 ///
 /// # Errors
 /// If the kernel refuses to hold back signals; it does not end otherwise.
 pub fn reap_for_ever() -> io::Result<Infallible> {
-    // Held back before the first look, or the end of a child between look and wait would be missed.
+    // Block signals before the first check, or a child that exits between check and wait would be missed.
     let signals = Signals::hold()?;
     loop {
         while let Ok(WaitStatus::Exited(..) | WaitStatus::Signaled(..)) =
@@ -276,17 +275,17 @@ pub enum Caught {
     Child,
     /// Ctrl-C or Ctrl-\: the terminal sends it to the child as well.
     Keyboard,
-    /// Somebody asks us to end (SIGTERM) or the terminal is gone (SIGHUP).
+    /// Termination was requested (SIGTERM), or the terminal is gone (SIGHUP).
     End(i32),
 }
 
-/// Signals taken one by one instead of by default action. Children inherit what is held back, so
-/// start them with [`with_open_signals`].
+/// Signals that are blocked and received one by one. Children inherit the signal mask, so start them with
+/// [`with_open_signals`].
 #[derive(Debug)]
 pub struct Signals(SigSet);
 
 impl Signals {
-    /// Holds the signals back from here on, in this thread.
+    /// Blocks the signals in this thread.
     pub fn hold() -> io::Result<Self> {
         let set = SigSet::from_iter([
             Signal::SIGCHLD,
@@ -312,7 +311,7 @@ impl Signals {
     }
 }
 
-/// The command's process begins with no signal held back, whatever its parent holds back.
+/// Makes the command start with no signals blocked, whatever its parent blocks.
 pub fn with_open_signals(command: &mut Command) -> &mut Command {
     let open = || SigSet::empty().thread_set_mask().map_err(io::Error::from);
     // SAFETY: between fork and exec only one system call is made, sigprocmask, which is safe there;
@@ -331,7 +330,7 @@ pub fn send_signal(pid: u32, signal: i32) -> io::Result<()> {
     kill(to_pid(pid)?, Signal::try_from(signal)?).map_err(io::Error::from)
 }
 
-/// Who we are.
+/// The effective user id.
 pub fn user_id() -> u32 {
     geteuid().as_raw()
 }

@@ -1,15 +1,15 @@
 //! The router's end of its port on the bridge: frames out of the kernel, frames into it.
 //!
-//! Each frame has a header before it in which the kernel says, and is told, what is still to be done to
-//! the frame: a checksum to fill in, a super-frame to segment. So a container's 64 KiB cross the
-//! border in one call. What the header means is not this crate's affair.
+//! Each frame is preceded by a header that describes pending offload work in either direction: a checksum to fill in,
+//! or a super-frame to segment. This lets 64 KiB from a container pass in one call. This crate does not interpret the
+//! header.
 //!
 //! Synchronous, for the plain threads of the data plane. The device is *persistent*: it stays when
 //! the router ends, so that the bridge keeps its port, its entries and its MTU over a restart; while
 //! nobody is attached it has no carrier and nothing queues up.
 //!
-//! A device that somebody removes is gone for good: who reads it is told so ([`is_gone`]) and attaches anew
-//! ([`Tap::attach_again`]), for all threads at once.
+//! Deleting the device is final: readers get an error ([`is_gone`]) and reattach ([`Tap::attach_again`]), which takes
+//! effect for all threads.
 //!
 //! With several queues the kernel picks one by the hash of a frame's flow, so a flow stays in order.
 //!
@@ -53,7 +53,7 @@ pub enum TapError {
         "the TAP device {0} is in use: another weft router is running with it; stop that one, or choose another name with --tap"
     )]
     Busy(String),
-    /// There is no way to the TUN/TAP driver.
+    /// The TUN/TAP driver cannot be opened.
     #[error(
         "cannot open {TUN}: {0}; run weft as root, and load the driver with `modprobe tun`; in a container, start it with `--device {TUN}`"
     )]
@@ -133,8 +133,8 @@ impl Tap {
         tap.older_way()
     }
 
-    /// The same device, read as kernels before Linux 6.4 need it: with one more call whenever there is nothing to
-    /// read. Attaching does that by itself where it must.
+    /// Switches to the read method for kernels before Linux 6.4, which costs one more system call whenever the queue is
+    /// empty. Attaching does this automatically if needed.
     ///
     /// # Errors
     /// The kernel does not make it non-blocking.
@@ -163,7 +163,7 @@ impl Tap {
         &self.queues[0]
     }
 
-    /// All queues. Each must be read, or the flows that fall to it get nowhere.
+    /// All queues. Each must be read, or the flows hashed to it stall.
     pub fn queues(&self) -> &[Queue] {
         &self.queues
     }

@@ -1,7 +1,7 @@
 //! Waiting for whichever of several TAPs has a frame first.
 //!
-//! For the networks beside the default one: one thread serves them all. Who else may change which they
-//! are ends the wait with a [`Waker`].
+//! One thread serves all networks except the default one. A thread that changes the set of TAPs interrupts the wait
+//! with a [`Waker`].
 //!
 //! Invariant: a wake is never lost and never waits; several before the wait ends count as one.
 
@@ -62,14 +62,14 @@ impl<'a> Taps<'a> {
         }
     }
 
-    /// Waits until one has a frame, or is gone, or the time is over, if there is one; answers whether somebody
-    /// woke us.
+    /// Waits until a TAP has a frame or is gone, or until the deadline, if any. Returns whether the waker ended the
+    /// wait.
     pub fn wait(&mut self, until: Option<Instant>) -> bool {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         // In whole milliseconds, and one more, so that the time is over then.
         let left = left.map(|left| PollTimeout::try_from(left.as_millis() + 1));
         let at_most = left.map_or(PollTimeout::NONE, |left| left.unwrap_or(PollTimeout::MAX));
-        // Interrupted is as good as nothing there.
+        // Treat an interruption as nothing being ready.
         let _ = poll(&mut self.polled, at_most);
         let woken = self.polled.first().is_some_and(is_ready);
         if woken {
@@ -78,7 +78,7 @@ impl<'a> Taps<'a> {
         woken
     }
 
-    /// Of each TAP, in order, whether reading it is worth while.
+    /// Whether each TAP, in order, is ready to read.
     pub fn ready(&self) -> impl Iterator<Item = bool> {
         self.polled.iter().skip(1).map(is_ready)
     }

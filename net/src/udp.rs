@@ -1,8 +1,8 @@
-//! The socket sealed frames travel by.
+//! The UDP socket that carries sealed frames.
 //!
-//! One socket for IPv4 and IPv6, where the kernel has both. Invariant: addresses are told in their
-//! own family, never as IPv6 addresses that mean IPv4 ones ([`canonical`]), because they are compared
-//! with what peers and operators say.
+//! One socket serves IPv4 and IPv6 if the kernel supports both. Invariant: addresses are reported in their own family,
+//! never as IPv4-mapped IPv6 addresses ([`canonical`]), because they are compared with addresses from peers and
+//! operators.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -15,9 +15,9 @@ use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use tracing::info;
 
-/// Binds a UDP socket with room for bursts, whose datagrams are never fragmented: what is too long for a link
-/// of this host is refused ([`is_too_long`]), what is too long further on is lost. Word of that by ICMP,
-/// which anybody can forge, changes nothing. The unspecified address of either family means both families.
+/// Binds a UDP socket with buffers sized for bursts and fragmentation disabled. A datagram too long for a local link is
+/// refused ([`is_too_long`]); one too long for a later hop is lost. ICMP reports of this are ignored, since anyone can
+/// forge them. The unspecified address of either family binds both.
 ///
 /// # Errors
 /// `AddrInUse` if the port is taken, or what binding said.
@@ -106,8 +106,7 @@ pub fn is_too_long(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::EMSGSIZE)
 }
 
-/// An address in its own family: what a socket for both families tells of an IPv4 peer is an IPv6
-/// address with the IPv4 one in it.
+/// Converts an IPv4-mapped IPv6 address, which a dual-stack socket reports for an IPv4 peer, to IPv4.
 pub fn canonical(addr: SocketAddr) -> SocketAddr {
     match addr.ip().to_canonical() {
         IpAddr::V4(ip) => SocketAddr::from((ip, addr.port())),

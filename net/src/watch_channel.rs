@@ -1,4 +1,4 @@
-//! What background tasks are told and tell, as far as it is new.
+//! Helpers for watch channels to and from background tasks, which pass on only changes.
 
 use tokio::sync::watch;
 use tracing::warn;

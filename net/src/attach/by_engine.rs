@@ -1,8 +1,8 @@
 //! Interfaces that a container engine moves into a container and configures there, as Docker does with those of a network
 //! plugin.
 //!
-//! Whoever makes the link writes down what the engine will give it. Until all of that is there for the first time nothing is
-//! put back: an engine fails if somebody else was quicker.
+//! The link's creator records what the engine will configure. Nothing is repaired until that configuration has been
+//! complete once, because an engine fails if another program gets there first.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -11,7 +11,7 @@ use weft_wire::MacAddr;
 use super::record::Record;
 use crate::{Netlink, NetlinkError};
 
-/// Notes at a link what addresses an engine will give it.
+/// Records on a link the addresses that an engine will assign.
 ///
 /// # Errors
 /// If there is no such link, or the kernel refuses.
@@ -32,8 +32,8 @@ pub async fn expect_addresses(
     record.write(links, link).await
 }
 
-/// Notes at such a link what routes it will get: whether multicast leaves by it, and a way to the resolver. One that is not
-/// here any more stays as it is.
+/// Records on such a link the routes it will get: for multicast, and to the resolver. A link that is no longer in this
+/// namespace is left unchanged.
 ///
 /// # Errors
 /// If the kernel refuses.

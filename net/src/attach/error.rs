@@ -1,4 +1,4 @@
-//! Why a container has no interface, with what to do about it.
+//! Attach errors and their remedies.
 
 use std::io;
 use std::net::IpAddr;
@@ -40,7 +40,7 @@ pub enum AttachError {
         /// Where it should lead.
         bridge: String,
     },
-    /// It would not reach the neighbours any more that it has by another interface.
+    /// The address would cut off neighbours that the container reaches through another interface.
     #[error(
         "{addr} belongs to another network of the container, {route}, which it could not reach any more: choose an address of another subnet"
     )]
@@ -50,7 +50,7 @@ pub enum AttachError {
         /// How it reaches that network.
         route: String,
     },
-    /// It is to have an IPv6 address, and cannot.
+    /// The interface needs an IPv6 address, but IPv6 cannot be enabled.
     #[error(
         "IPv6 is switched off in the container, and cannot be switched on at {ifname}: {source}; if weft runs in a container, start that with `--security-opt apparmor=unconfined --security-opt systempaths=unconfined`, or attach with IPv4 addresses alone"
     )]

@@ -1,10 +1,10 @@
-//! What weft gave a container's interface, written at it as its note (`alias` in `ip link`), so that it can be put back when it
-//! is lost, by a router that was not there when the container was attached, too.
+//! The configuration that weft gave a container's interface, stored in its note (`alias` in `ip link`). Any router can
+//! restore it from there, even one started after the container was attached.
 //!
 //! ```text
 //!   weft: 02:00:00:00:00:07 10.32.0.1/12 fd00::1/64 multicast dns=169.254.67.83
 //! ```
-//! Who may change the note may change the interface itself, so nothing is taken from it that the container could not do.
+//! Anyone who can edit the note can also edit the interface, so it grants the container no extra rights.
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
@@ -31,12 +31,12 @@ pub(crate) struct Record {
     pub(crate) rate: Option<u64>,
     /// See [`AttachSpec::routes`].
     pub(crate) routes: Vec<((IpAddr, u8), IpAddr)>,
-    /// Whether an engine is still to give it all this, see [`super::by_engine`].
+    /// Whether an engine has yet to apply this configuration, see [`super::by_engine`].
     pub(crate) is_awaited: bool,
 }
 
 impl Record {
-    /// The one at a link; none if weft did not configure that.
+    /// Reads a link's record; `None` if weft did not configure the link.
     pub(crate) fn read(link: &LinkMessage) -> Option<Self> {
         let mut words = note_at(link)?.strip_prefix(BEGIN)?.split(' ');
         let mut record = Self {
@@ -109,7 +109,7 @@ fn cidr(word: &str) -> Option<(IpAddr, u8)> {
     Some((addr.parse().ok()?, prefix.parse().ok()?))
 }
 
-/// Notes what an interface was given just now, beside what it was given before.
+/// Adds an interface's new configuration to its existing record.
 pub(super) async fn add(
     there: &Netlink,
     mac: MacAddr,
@@ -131,7 +131,7 @@ pub(super) async fn add(
     record.write(there, &spec.ifname).await
 }
 
-/// Notes that an interface is not to have these addresses any more. To be done before they are taken.
+/// Removes these addresses from the record. Call this before removing them from the interface.
 pub(super) async fn strike(
     there: &Netlink,
     ifname: &str,

@@ -1,4 +1,4 @@
-//! Puts back what a container's interface lacks of what weft gave it. What else the container did there stays.
+//! Restores missing weft configuration on a container's interface. The container's other changes are kept.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -26,7 +26,7 @@ pub(crate) struct Place {
     pub(crate) mtu: u32,
 }
 
-/// An interface as it is again.
+/// An interface after restoring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Restored {
     pub(crate) ifname: String,
@@ -37,8 +37,8 @@ pub(crate) struct Restored {
     pub(crate) missed: Vec<String>,
 }
 
-/// Looks at an interface, and puts back what is missing. None if it is not there, or not one that weft made,
-/// or is not configured yet.
+/// Checks an interface and restores what is missing. `None` if it does not exist, is not weft's, or is not configured
+/// yet.
 ///
 /// # Errors
 /// If the namespace cannot be entered, or the kernel refuses.
@@ -50,7 +50,7 @@ pub(crate) async fn restore(ns: &NetNs, place: &Place) -> Result<Option<Restored
         let Some(link) = links.iter().find(|link| link.header.index == place.index) else {
             return Ok(None);
         };
-        // Whoever takes an address away strikes it from the record first: so the record is read last.
+        // Addresses are removed from the record before the interface, so read the record last.
         let has = there.list_addresses(name_of(link)).await?;
         let link = &there.link(name_of(link)).await?;
         let Some(mut record) = recorded(&there, link).await? else {
@@ -63,7 +63,7 @@ pub(crate) async fn restore(ns: &NetNs, place: &Place) -> Result<Option<Restored
             record.is_awaited = false;
             record.write(&there, name_of(link)).await?;
         }
-        // Whoever changed --mtu means the interfaces that are there, too, but for those that got another one since.
+        // A new --mtu also applies to existing interfaces, unless their MTU was changed since.
         let follows = mtu_of(link) == Some(record.mtu) && record.mtu != place.mtu;
         if follows {
             record.mtu = place.mtu;
@@ -106,8 +106,8 @@ pub(crate) async fn restore(ns: &NetNs, place: &Place) -> Result<Option<Restored
     .await?
 }
 
-/// Removes an interface that weft made and whose other end is not on this host any more. Says whether the container has none
-/// of this name then.
+/// Removes a weft interface whose other end is no longer on this host. Returns whether the name is now free in the
+/// container.
 ///
 /// # Errors
 /// If the namespace cannot be entered, or the kernel refuses.
@@ -138,7 +138,7 @@ struct Look<'a> {
 impl Look<'_> {
     async fn link(&self, mtu: u32, follows: bool) -> Result<Vec<String>, NetlinkError> {
         let mut missed = Vec::new();
-        // Another plugin of CNI may have given a pod's interface another one.
+        // Another CNI plugin may have changed the MAC of a pod's interface.
         if is_ours(self.ifname) && mac_of(self.link) != Some(self.record.mac) {
             self.there.set_mac(self.ifname, self.record.mac).await?;
             missed.push(format!("the MAC {}", self.record.mac));
@@ -175,7 +175,7 @@ impl Look<'_> {
         Ok(missed)
     }
 
-    /// Those that lead elsewhere by the container's own will stay.
+    /// Routes that the container itself redirected are kept.
     async fn routes(&self) -> Result<Vec<String>, NetlinkError> {
         let mut there = self.there.all_routes(true).await?;
         if { self.record.routes.iter() }.any(|((to, _), _)| to.is_ipv6()) {
@@ -251,8 +251,7 @@ async fn recorded(there: &Netlink, link: &LinkMessage) -> Result<Option<Record>,
     Ok(Some(record))
 }
 
-/// Whether an interface has a name that weft gave it, and no other did. Docker puts a number behind the name that its plugin
-/// gives.
+/// Whether an interface has a name that only weft assigns. Docker appends a number to the name from its plugin.
 fn is_ours(ifname: &str) -> bool {
     let rest = ifname.strip_prefix(OURS);
     rest.is_some_and(|rest| rest.starts_with('-') || rest.bytes().all(|c| c.is_ascii_digit()))

@@ -1,4 +1,4 @@
-//! What waits in a socket, taken in one call: datagrams that the kernel coupled, and those that it did not.
+//! Receives a socket's pending datagrams in one call, whether or not the kernel coalesced them.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -13,12 +13,11 @@ use socket2::{SockAddr, SockAddrStorage};
 use super::Control;
 use crate::udp::canonical;
 
-/// Trains that are taken in one call where the kernel couples nothing, and each is a single datagram: as many as a sender
-/// sends together.
+/// Batches per call if the kernel does not coalesce, so that each is one datagram: as many as a sender sends together.
 const MAX_SINGLE: usize = 64;
-/// Trains that are taken in one call otherwise.
+/// Batches per call otherwise.
 const MAX_COUPLED: usize = 4;
-/// The longest train, with room to spare.
+/// The longest batch, with room to spare.
 const ROOM: usize = 65_536 + 256;
 
 /// What was received.
@@ -34,10 +33,10 @@ pub struct Received {
     pub to: Option<IpAddr>,
 }
 
-/// Takes datagrams out of a socket, and holds them until the next call.
+/// Receives datagrams from a socket and holds them until the next call.
 ///
-/// Each train has room of its own for the longest there is. Little of that is ever memory (4 MB at the most): single
-/// datagrams touch only the beginning of theirs, and of others few are taken at once.
+/// Each batch has its own maximum-size buffer. Little of that becomes resident (at most 4 MB): single datagrams touch
+/// only the start of their buffer, and only a few coalesced batches are read at once.
 pub struct Inbox {
     room: Box<[u8]>,
     places: Box<[Place]>,
@@ -47,7 +46,7 @@ pub struct Inbox {
     most: usize,
 }
 
-/// What the kernel says of a train beside its bytes, and where it puts those.
+/// The kernel's metadata for a batch, and the location of its bytes.
 #[derive(Clone)]
 struct Place {
     sender: libc::sockaddr_storage,
@@ -57,7 +56,7 @@ struct Place {
 
 impl Default for Inbox {
     fn default() -> Self {
-        // SAFETY: all zeroes are no address, and a message without anything.
+        // SAFETY: all zeroes is an empty address and an empty message.
         let (sender, message) = unsafe {
             (
                 MaybeUninit::zeroed().assume_init(),
@@ -83,11 +82,11 @@ impl Default for Inbox {
 }
 
 impl Inbox {
-    /// Takes what waits in the socket, in place of what was taken before. If nothing is there, it takes nothing: at
-    /// once, or if `wait` says so, when the socket's time to wait is over.
+    /// Receives pending datagrams, replacing the previous ones. If there are none, it returns empty: immediately, or
+    /// after the socket's timeout if `wait` is set.
     ///
     /// # Errors
-    /// What the kernel said, be it of an earlier datagram that did not reach its goal.
+    /// The kernel's error, which may concern an earlier, undelivered datagram.
     pub fn receive(&mut self, socket: &UdpSocket, wait: bool) -> io::Result<()> {
         self.received.clear();
         self.make_room();
@@ -95,8 +94,8 @@ impl Inbox {
             true => libc::MSG_WAITFORONE,
             false => libc::MSG_DONTWAIT,
         };
-        // SAFETY: the descriptor is open, there are at least as many messages as is said, and all that they point to
-        // outlives the call, with the lengths that are said.
+        // SAFETY: the descriptor is open, there are at least as many messages as the count passed, and their buffers
+        // have the stated lengths and outlive the call.
         let count = unsafe {
             libc::recvmmsg(
                 socket.as_raw_fd(),
@@ -125,7 +124,7 @@ impl Inbox {
         Ok(())
     }
 
-    /// Tells the kernel where to put the next trains.
+    /// Prepares the buffers for the next batches.
     fn make_room(&mut self) {
         let rooms = self.room.chunks_exact_mut(ROOM);
         let places = rooms.zip(&mut self.places).take(self.most);
@@ -142,7 +141,7 @@ impl Inbox {
         }
     }
 
-    /// What was taken, in the order it came: each train and its datagrams, one after another.
+    /// The received batches in order of arrival, each with its consecutive datagrams.
     pub fn trains(&mut self) -> impl ExactSizeIterator<Item = (Received, &mut [u8])> {
         let rooms = self.room.chunks_exact_mut(ROOM);
         let trains = self.received.iter().zip(rooms);
@@ -150,7 +149,7 @@ impl Inbox {
     }
 }
 
-/// What the kernel says of a train that it has put there.
+/// Reads the metadata of a received batch.
 fn read(message: &libc::mmsghdr, place: &Place) -> io::Result<Received> {
     let mut sender = SockAddrStorage::zeroed();
     // SAFETY: it is room for such an address, and the kernel has written one of this length.
@@ -170,7 +169,7 @@ fn read(message: &libc::mmsghdr, place: &Place) -> io::Result<Received> {
     Ok(received)
 }
 
-/// Notes what the kernel says beside the bytes: how long each datagram of a train is, and to whom it was sent.
+/// Reads the control messages: the length of each datagram in a batch, and the destination address.
 fn note_control(message: &libc::msghdr, received: &mut Received) {
     // SAFETY: the message is one the kernel has filled in, its control buffer still there; the library's
     // functions stay inside of it, and what is read is as long as the kernel writes it for its kind.

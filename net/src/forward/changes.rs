@@ -1,7 +1,7 @@
-//! Noticing that somebody changed the host's packet filter, at next to no cost.
+//! Cheap detection of changes to the host's packet filter.
 //!
-//! nftables, and with it iptables in its nft kind, tells everybody who listens. The legacy kind does
-//! not: the number of its rules and their size are asked for, two system calls every two seconds.
+//! nftables, and therefore iptables-nft, sends notifications. Legacy iptables does not, so its rule count and size are
+//! polled: two system calls every two seconds.
 #![expect(unsafe_code, reason = "getsockopt for a structure that no crate has")]
 
 use std::mem::size_of;
@@ -90,8 +90,8 @@ struct TableInfo {
     size: u32,
 }
 
-/// How many entries the legacy filter has, and their size in bytes. Only for one that is in use: the
-/// question would make it.
+/// The legacy filter's entry count and size in bytes. Call this only if the filter is in use: the query would create
+/// it.
 fn legacy_size(family: Family) -> Option<(u32, u32)> {
     let (any, level) = match family {
         Family::V4 => ("0.0.0.0:0", libc::SOL_IP),

@@ -1,4 +1,4 @@
-//! Why the host's packet filter may hold frames back, and what to do.
+//! Why the host's packet filter may drop frames, and the remedies.
 
 use thiserror::Error;
 
@@ -22,7 +22,7 @@ pub enum ForwardError {
         /// What it said.
         said: String,
     },
-    /// firewalld lets nobody else into its chains.
+    /// firewalld lets no other program modify its chains.
     #[error(
         "frames between containers may be dropped by firewalld: run `firewall-cmd --permanent --zone=trusted --add-interface={bridge}` and `firewall-cmd --reload` ({said})"
     )]
@@ -32,12 +32,12 @@ pub enum ForwardError {
         /// What `nft` said.
         said: String,
     },
-    /// firewalld takes frames between containers for packets with a forged source.
+    /// firewalld treats frames between containers as spoofed.
     #[error(
         "IPv6 packets between containers are dropped by firewalld, which looks for a way back to their source on this host: put `IPv6_rpfilter=no` into /etc/firewalld/firewalld.conf and run `firewall-cmd --reload`"
     )]
     ReversePath,
-    /// What is exposed has no way out.
+    /// IP forwarding is off and cannot be enabled.
     #[error(
         "containers have no way out by this host, which does not forward packets and cannot be told to ({0}): run `sysctl -w net.ipv4.ip_forward=1`"
     )]

@@ -1,7 +1,7 @@
-//! firewalld from version 2 on lets nobody else into its table. What it lets pass is a matter of zones, so a
-//! bridge of ours goes into the one that trusts, as Docker's do into theirs.
+//! Since version 2, firewalld lets no other program modify its table. It filters by zone, so weft's bridges are added
+//! to the trusted zone, as Docker adds its bridges to its own.
 //!
-//! Only at run time: when firewalld is loaded anew, the rules change, and the bridge is put there again.
+//! The change is runtime-only: a firewalld reload changes the rules, and the bridge is then added again.
 
 use std::io::Read;
 use std::process::{Command, Stdio};
@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 use super::{ForwardError, Forwarding};
 
-/// Whether a bridge is in the zone that accepts everything, by the rules in firewalld's table. They tell it where
-/// firewalld itself cannot be asked, as from a container.
+/// Whether a bridge is in the trusted zone, judging by the rules in firewalld's table. This works even if firewalld
+/// cannot be queried, as from a container.
 pub(super) fn trusts(table: &str, bridge: &str) -> bool {
     let from = format!("iifname \"{bridge}\" goto filter_FWD");
     let mut rules = table.lines().map(str::trim);
     rules.any(|rule| rule.starts_with(&from) && rule.ends_with(&format!("_{ZONE}")))
 }
 
-/// Has firewalld let pass what crosses a bridge. `refusal` is why that needs its help.
+/// Asks firewalld to accept traffic across a bridge. `refusal` is the error that made this necessary.
 pub(super) fn accept(bridge: &str, refusal: &ForwardError) -> Result<Forwarding, ForwardError> {
     let of_bridge = format!("--get-zone-of-interface={bridge}");
     let done = match ask(&[&of_bridge]).as_deref() {
@@ -36,9 +36,9 @@ pub(super) fn accept(bridge: &str, refusal: &ForwardError) -> Result<Forwarding,
         .ok_or_else(|| trouble(bridge, refusal))
 }
 
-/// Takes that back.
+/// Reverts that.
 pub(super) fn forget(bridge: &str) {
-    // That it was not there is fine.
+    // It does not matter if the bridge was not in the zone.
     let _ = ask(&[IN_ZONE, &format!("--remove-interface={bridge}")]);
 }
 

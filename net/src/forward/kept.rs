@@ -11,8 +11,8 @@ pub(crate) struct SavedTable {
 }
 
 impl SavedTable {
-    /// Has a script carried out if it is another one than before, or if what `list` prints is not what it was.
-    /// An empty one wants nothing. Returns [`Forwarding::NowAccepted`] if it ran the script.
+    /// Runs a script if it has changed or if the output of `list` has. An empty script requests nothing. Returns
+    /// [`Forwarding::NowAccepted`] if it ran the script.
     pub(crate) async fn keep(
         &mut self,
         list: &'static [&'static str],

@@ -1,12 +1,10 @@
-//! The filters that are written in nftables' own language: by people, by firewalld, by Docker if it is
-//! told to.
+//! Native nftables filters, written by operators, firewalld, or Docker if so configured.
 //!
-//! A packet is dropped if any chain at the forward hook drops it, whatever the others say; so our rules
-//! go to the top of each that drops what it does not know. They are read as the tool prints them for
-//! people: not every `nft` is built with JSON.
+//! A packet is dropped if any chain on the forward hook drops it, so our rules go at the top of every chain that drops
+//! by default. Rules are parsed from the text output, because not every `nft` is built with JSON.
 //!
-//! Chains of the family `bridge` see frames between ports whatever the kernel shows to the others. Not every kernel tells them of
-//! which bridge a port is, so there the ports are known by how weft calls them.
+//! Chains of the `bridge` family always see frames between ports. Not every kernel lets them match on a port's bridge,
+//! so their rules match weft's port names instead.
 
 use super::xtables::{self, Family, Filter, Kind};
 use super::{COMMENT, ForwardError, Forwarding, Pass, firewalld, printed, run};
@@ -26,8 +24,8 @@ pub(super) fn is_there() -> bool {
     matches!(run("nft", &["--version"]), Ok(Some(_)))
 }
 
-/// Puts the rules in wherever one is missing and something could be dropped. Chains of iptables are left
-/// to it if it is among these filters.
+/// Inserts missing rules wherever traffic could be dropped. Chains of iptables are left to iptables if it is among
+/// these filters.
 pub(super) fn accept(
     bridge: &str,
     passes: &[Pass],
@@ -82,8 +80,7 @@ pub(super) fn remove(bridge: &str, passes: &[Pass]) {
     }
 }
 
-/// Leaves each rule that iptables has for a bridge once: release 0.1.0 added another every second where it could not list
-/// them.
+/// Removes duplicates of a bridge's iptables rules: release 0.1.0 added one every second if it could not list them.
 pub(super) fn thin_out(bridge: &str) {
     let bridge = format!("\"{bridge}\"");
     for family in ["ip", "ip6"] {
@@ -109,7 +106,7 @@ pub(super) fn thin_out(bridge: &str) {
             };
             let surplus: Vec<String> = handles.skip(1).map(delete).collect();
             for some in surplus.chunks(MAX_DELETED) {
-                // Where one went meanwhile all stay, until the next start.
+                // If one was deleted meanwhile, all stay until the next start.
                 let _ = nft(&[&some.join("; ")]);
             }
         }
@@ -224,7 +221,7 @@ impl Chain {
     }
 }
 
-/// Whether a rule drops or rejects whatever comes to it: nothing is asked before.
+/// Whether a rule drops or rejects unconditionally.
 fn drops_all(rule: &str) -> bool {
     let words: Vec<&str> = rule.split_whitespace().collect();
     let words = match &words[..] {

@@ -1,7 +1,7 @@
 //! firewalld drops IPv6 packets whose source this host would reach by another link (`IPv6_rpfilter`).
 //!
-//! Where the kernel shows bridged frames to the packet filter, those between containers are among them: the host has
-//! no route to containers, unless it has an address on their network. Nobody else can put a rule before that one.
+//! If bridged frames pass through the packet filter, this includes traffic between containers: the host has no route to
+//! them unless it has an address on their network. No other program can insert a rule before that one.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,14 +1,14 @@
 //! Containers must not become this host's IPv6 router (CVE-2020-11091).
 //!
-//! Whoever sends router advertisements is one to a host that accepts them. A bridge of ours accepts none:
-//! that is a setting of the kernel. Where it must not be written, as in a container under Docker's profile
-//! for AppArmor, the packet filter drops them instead, in a table of our own, `inet weft_routers`.
+//! A host that accepts router advertisements treats any sender as a router, so a sysctl disables them on weft's
+//! bridges. If the sysctl is not writable, as in a container under Docker's AppArmor profile, weft's table `inet
+//! weft_routers` drops them instead.
 
 use std::fmt::Write as _;
 use std::fs;
 use std::io;
 
-/// Has a bridge accept no router advertisements. Without IPv6 there are none.
+/// Disables router advertisements on a bridge. Does nothing without IPv6.
 pub(crate) fn ignore(bridge: &str) -> io::Result<()> {
     let path = format!("/proc/sys/net/ipv6/conf/{bridge}/accept_ra");
     match fs::read(&path) {
@@ -18,8 +18,7 @@ pub(crate) fn ignore(bridge: &str) -> io::Result<()> {
     }
 }
 
-/// What drops them instead at those of these bridges where that setting cannot be written; empty if there is
-/// none.
+/// A script that drops them on the bridges where that setting is not writable; empty if there are none.
 pub(super) fn script<'a>(bridges: impl Iterator<Item = &'a String>) -> String {
     let mut script = String::new();
     for bridge in bridges.filter(|bridge| ignore(bridge).is_err()) {

@@ -1,7 +1,6 @@
 //! The filters that iptables keeps: legacy and nft, each for IPv4 and IPv6.
 //!
-//! Which of them a host uses is a matter of what its other programs were started with, and two may be
-//! in use at once; each has its own tool.
+//! Which ones a host uses depends on its other programs, and two may be in use at once. Each has its own tool.
 
 use std::fs;
 use std::process::Output;
@@ -9,7 +8,7 @@ use std::process::Output;
 use super::{COMMENT, ForwardError, Forwarding, Pass, printed, refused, run};
 use crate::nfnetlink::generation;
 
-/// An IP version: its rules are another filter's.
+/// An IP version; each has its own filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Family {
     V4,
@@ -29,7 +28,7 @@ impl Family {
         fs::read_to_string(setting).is_ok_and(|text| text.trim() == "1")
     }
 
-    /// Whether the legacy filter is in use in this network namespace. To ask its tool would make it so.
+    /// Whether the legacy filter is in use in this network namespace. Running its tool would activate it.
     pub(super) fn has_legacy_filter(self) -> bool {
         let names = match self {
             Self::V4 => "/proc/thread-self/net/ip_tables_names",
@@ -78,7 +77,7 @@ pub(super) fn all() -> Vec<Filter> {
 }
 
 impl Filter {
-    /// Whether packets may meet rules here. To ask the tool of a legacy filter that is not in use would make it so.
+    /// Whether packets may traverse this filter. Running the tool of an unused legacy filter would activate it.
     pub(super) fn is_in_use(&self) -> bool {
         match self.kind {
             Kind::Legacy => self.family.has_legacy_filter(),
@@ -149,7 +148,7 @@ impl Filter {
             .collect()
     }
 
-    /// The rules of a chain as the tool would be told them, its policy first.
+    /// A chain's rules in command-line form, its policy first.
     fn list(&self, chain: &str) -> Result<Vec<String>, ForwardError> {
         let listed = self.run_checked(&["-S", chain], &[])?;
         Ok(listed.lines().map(str::to_owned).collect())
@@ -187,7 +186,7 @@ fn rule(bridge: &str, pass: Pass) -> Vec<String> {
     words
 }
 
-/// What forwarded packets meet.
+/// The chain for forwarded packets.
 pub(super) const FORWARD: &str = "FORWARD";
-/// The chain Docker makes for other people's rules, leads to first, and never flushes.
+/// The chain that Docker creates for user rules, jumps to first, and never flushes.
 pub(super) const DOCKER_USER: &str = "DOCKER-USER";

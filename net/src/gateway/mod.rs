@@ -4,10 +4,10 @@
 //!   containers ── weft bridge: inner address ── this host ── uplink: outer address ── the world
 //! ```
 //!
-//! One task looks every second whether the way out is up, and puts the addresses of carried gateways where they belong.
+//! One task checks the uplink every second and assigns the addresses of the gateways that this host carries.
 //!
-//! Invariant: the kernel has these addresses for [`LIFETIME`] only, and each look renews them. So a host whose router died
-//! gives them up by itself, and whoever takes over has them alone.
+//! Invariant: these addresses expire after [`LIFETIME`], and each check renews them. A host whose router died thus
+//! releases them by itself, leaving the host that takes over as their only holder.
 
 pub mod routes;
 mod uplink;
@@ -42,11 +42,11 @@ pub struct Instance {
     pub inner: (IpAddr, u8),
     /// Whether this host carries it.
     pub is_active: bool,
-    /// Whether neighbours are told where the addresses are: another host has or had them.
+    /// Whether to announce the addresses to neighbours, because another host has or had them.
     pub announces: bool,
 }
 
-/// How a gateway does on this host.
+/// A gateway's status on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InstanceStatus {
     /// Why this host cannot carry it, if so.
@@ -66,7 +66,7 @@ pub struct Reconciler {
 }
 
 impl Reconciler {
-    /// Begins to look after gateways, whose containers are at this bridge. To be called on a tokio runtime.
+    /// Starts maintaining gateways for the containers on this bridge. Call this on a tokio runtime.
     pub fn start(netlink: Netlink, bridge: &str) -> Self {
         let (instances, desired) = watch::channel(Instances::new());
         let (told, found) = watch::channel(BTreeMap::new());
@@ -89,7 +89,7 @@ impl Reconciler {
         send_if_new(&self.instances, instances);
     }
 
-    /// How a gateway did at the last look; none before the first.
+    /// A gateway's status at the last check; `None` before the first.
     pub fn found(&self, name: &str) -> Option<InstanceStatus> {
         self.found.borrow().get(name).cloned()
     }
@@ -183,7 +183,7 @@ impl Worker {
         Ok(found)
     }
 
-    /// Has the host have both addresses for another while.
+    /// Adds or renews both addresses on the host.
     async fn open(
         &mut self,
         instance: &Instance,
@@ -239,8 +239,8 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a gateway that could not be opened is left to other hosts: each attempt breaks the connections of one that
 /// works.
 const OPEN_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// How long the host has an address if nobody renews it: longer than a restart of the router takes, and shorter than
-/// anybody would wait for another host to take over.
+/// The lifetime of an address that is not renewed: longer than a router restart, but shorter than an acceptable wait
+/// for failover.
 pub const LIFETIME: Duration = Duration::from_secs(8);
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! Routes by way of gateways, in containers.
+//! Containers' routes via gateways.
 //!
-//! They are in a table of their own, so that a container's other routes stay as they are and count again when they go:
+//! They have their own table, so a container's other routes are untouched and apply again once these are removed:
 //!
 //! ```text
 //!   from an address at another interface     the container's own routes: answers leave by where questions came in
@@ -32,7 +32,7 @@ use crate::{Netlink, NetlinkError};
 /// A subnet, and the gateway's address in the network.
 pub type GatewayRoute = ((IpAddr, u8), IpAddr);
 
-/// Why a container has not the routes that it should have.
+/// Why a container lacks its routes.
 #[derive(Debug, Error)]
 pub enum RoutesError {
     /// Its namespace cannot be entered.
@@ -139,7 +139,7 @@ async fn set_rules(
     Ok(())
 }
 
-/// What is done in which order.
+/// The routing rules, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rule {
     /// What is sent from this address goes by the container's own routes.
@@ -251,7 +251,7 @@ async fn keep(
         if let Ok(Err(_)) = changed {
             return;
         }
-        // Containers often come by the dozen.
+        // Containers often start in bursts.
         sleep(SETTLE_DELAY).await;
     }
 }
@@ -294,8 +294,7 @@ async fn look(
     trouble
 }
 
-/// The routing table, and the priority of the first rule: the number of weft's ports, so that who sees it in `ip rule`
-/// knows whose it is.
+/// The routing table, and the first rule's priority: weft's port number, which makes it recognisable in `ip rule`.
 const TABLE: u32 = 6783;
 const PRIORITY: u32 = 6783;
 /// How often containers are checked: normally, and after a failure.

@@ -1,4 +1,4 @@
-//! Whether there is a way out of this host to where a gateway leads, and by which link.
+//! Finds the link, if any, through which this host reaches a gateway's destinations.
 
 use std::fs;
 use std::net::IpAddr;

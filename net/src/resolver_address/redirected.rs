@@ -1,11 +1,11 @@
-//! Has the resolver's own address answer what is asked at other addresses of this host.
+//! Redirects DNS queries for other addresses of this host to the resolver's own address.
 //!
-//! Containers of Weave Net ask at the address of Docker's bridge. What goes to an address of the host meets its rules for
-//! incoming packets, which a firewall such as ufw makes drop; what goes to a [`super::station`] is forwarded, as whatever
-//! containers send to the world is. So questions are sent on to there, by a table of its own, `ip weft_asked`.
+//! Weave Net containers query the address of Docker's bridge. Packets to a host address traverse the input rules, where
+//! a firewall such as ufw drops them; packets to a [`super::station`] are forwarded, like all outbound container
+//! traffic. So the table `ip weft_asked` redirects queries to the station.
 //!
-//! Only those at addresses of bridges are. Who asks at another one, such as a client in the host's LAN, is let in by the host's
-//! rules, but may not be let through to elsewhere.
+//! Only queries to bridge addresses are redirected. A client of another address, for example on the host's LAN, passes
+//! the host's input rules but might not pass its forwarding rules.
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -30,8 +30,8 @@ impl Redirection {
         Self(OptionalTable::start(TABLE, LIST, harm))
     }
 
-    /// Sends what is asked at these addresses, as far as bridges have them, to the resolver at `to`. To be called now and then:
-    /// others may change addresses and settings.
+    /// Redirects queries for those of these addresses that are on bridges to the resolver at `to`. Call this
+    /// periodically, since addresses and settings may change.
     pub async fn keep(&mut self, netlink: &Netlink, to: Ipv4Addr, asked: &[SocketAddr]) {
         match at_bridges(netlink, asked).await {
             Ok(asked) if ipv4::is_on() => self.0.set(script(to, &asked)),

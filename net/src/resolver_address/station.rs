@@ -6,15 +6,15 @@
 //!   host, and whom it forwards ─ weftdns0 ══ eth0: 169.254.67.83 ── sockets
 //!                     of the host ↑  ↑ of the resolver alone
 //! ```
-//! So no firewall, DNS server, address or route of the host is in the way, and two networks may have one
-//! subnet: each has a namespace of its own. Settings that a new namespace takes over from the host (`rp_filter`,
-//! `arp_ignore`, `arp_filter`) do no harm there, as everybody is behind the only link and in its subnet.
+//! So the host's firewall, DNS servers, addresses and routes do not interfere, and two networks may share a subnet,
+//! since each has its own namespace. Settings inherited from the host (`rp_filter`, `arp_ignore`, `arp_filter`) are
+//! harmless there, because every client is behind the only link and in its subnet.
 //!
 //! A namespace has no name and lives as long as the sockets in it, and its link with it: a router that dies
 //! leaves nothing behind.
 //!
-//! Invariant: no frame of a station leaves the host. Its port is isolated, as is the router's, and the bridge
-//! knows its MAC for good.
+//! Invariant: a station's frames never leave the host. Its port is isolated, like the router's, and its MAC is pinned
+//! on the bridge.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -61,7 +61,7 @@ pub enum StationError {
     Netlink(#[from] NetlinkError),
 }
 
-/// Whether this process may make stations, found out by making half of one.
+/// Whether this process may create stations, tested by creating a namespace.
 pub fn is_possible() -> bool {
     NetNs::create().is_ok()
 }

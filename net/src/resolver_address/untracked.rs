@@ -1,11 +1,11 @@
-//! Keeps the host's address translation away from what containers and their resolver say to each other.
+//! Exempts traffic between containers and their resolver from the host's NAT.
 //!
-//! Where the kernel shows bridged frames to the packet filter (`bridge-nf-call-iptables`, which is on where
-//! Docker runs), they meet the rules for forwarded packets. One that masquerades what leaves the containers'
-//! subnet, such as those for an exposed host, would take the resolver for the world, and its answers would go
-//! to the host. So the connections of both are not followed, in a table of its own, `ip weft_names`.
+//! With `bridge-nf-call-iptables` on, as it is on Docker hosts, bridged frames traverse the forwarding rules. A rule
+//! that masquerades traffic leaving the containers' subnet, as on an exposed host, would treat the resolver as
+//! external, and its replies would go to the host. So the table `ip weft_names` disables connection tracking for this
+//! traffic.
 //!
-//! Invariant: the rules are there while frames are shown, whoever flushes them.
+//! Invariant: the rules are in place while bridged frames are filtered, even if another program flushes them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,7 @@ use std::net::Ipv4Addr;
 
 use crate::ruleset::OptionalTable;
 
-/// Keeps the rules in place while it is there.
+/// Keeps the rules in place until dropped.
 #[derive(Debug)]
 pub struct Untracked {
     addr: Ipv4Addr,
@@ -30,7 +30,7 @@ impl Untracked {
         }
     }
 
-    /// The resolver is at these bridges. To be called now and then: the kernel may begin to show frames.
+    /// Sets the bridges that the resolver is on. Call this periodically, since bridge filtering may be enabled later.
     pub fn set(&mut self, bridges: &BTreeSet<String>) {
         let is_needed = is_filtered() && !bridges.is_empty();
         let script = is_needed.then(|| script(self.addr, bridges));

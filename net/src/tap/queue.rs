@@ -60,7 +60,7 @@ impl Queue {
     /// If the device is gone.
     pub fn recv(&self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
-            // Whoever waits has usually just looked in vain; to read first would be to look again.
+            // The caller has usually just found the queue empty, so wait before reading.
             if self.polled {
                 self.wait()?;
             }
@@ -97,7 +97,7 @@ impl Queue {
         usize::try_from(len).map_err(|_| io::Error::last_os_error())
     }
 
-    /// Waits until there is something to read, be it an error.
+    /// Waits until a frame or an error can be read.
     fn wait(&self) -> io::Result<()> {
         let mut polled = [PollFd::new(self.as_fd(), PollFlags::POLLIN)];
         match poll(&mut polled, PollTimeout::NONE) {

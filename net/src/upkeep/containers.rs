@@ -42,7 +42,7 @@ pub(super) struct Port {
     far: u32,
     /// How often the other end came up or went down.
     turns: Option<u32>,
-    /// What whoever attached the container wrote there.
+    /// The note written when the container was attached.
     note: String,
 }
 
@@ -239,7 +239,7 @@ impl Containers {
         self.known.get(name)?.namespace.as_ref()?.open()
     }
 
-    /// Makes a link anew that somebody deleted or moved elsewhere; whether it is to be remembered.
+    /// Recreates a link that was deleted or moved; returns whether to keep tracking it.
     async fn make_again(&mut self, name: &str) -> bool {
         let is_bound = self.bound.borrow().contains(name);
         let Some(known) = self.known.get_mut(name) else {
@@ -256,7 +256,7 @@ impl Containers {
         };
         let (whole, note) = (whole.clone(), known.port.note.clone());
         known.lacks("somebody took its link away");
-        // Whoever detaches a container tells the router right after.
+        // A detach notifies the router right after it removes the link.
         if since.elapsed() < DETACHED || self.repair_backoff.wait(name, Instant::now()).is_some() {
             return true;
         }
@@ -324,5 +324,5 @@ const EVERY: Duration = Duration::from_secs(1);
 const REST: Duration = Duration::from_secs(2);
 /// The most containers that are checked in one round: a check takes a millisecond or two.
 const AT_ONCE: usize = 8;
-/// How long after its interface the router may know of a container that is detached.
+/// How long the router may still list a detached container after its interface is gone.
 const DETACHED: Duration = Duration::from_secs(2);

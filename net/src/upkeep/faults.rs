@@ -120,7 +120,7 @@ impl HostLinks {
         faults
     }
 
-    /// Whether both bridges are there, but not the whole way between them.
+    /// Whether both bridges exist but the connection between them is incomplete.
     fn is_apart(&self, bridge: &str, other: &str) -> bool {
         let [near, far] = ends(other);
         let pairs = [(near, bridge), (far, other)].map(|(end, bridge)| {

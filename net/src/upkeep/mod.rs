@@ -96,7 +96,7 @@ pub struct Upkeep {
 }
 
 impl Upkeep {
-    /// Begins to look after these.
+    /// Starts maintaining the desired state.
     pub fn start(desired: DesiredState) -> Result<Self, NetlinkError> {
         let joints = desired.joints.as_ref().map(|(_, list)| list.clone());
         let desired = Arc::new(Mutex::new(desired));
@@ -140,7 +140,7 @@ impl Upkeep {
             .concat()
     }
 
-    /// Has the containers behind these ports keep their links, also if somebody deletes them.
+    /// Keeps the links of the containers behind these ports, recreating them if they are deleted.
     pub fn count_on(&self, ports: BTreeSet<String>) {
         self.bound.send_replace(ports);
     }
@@ -171,7 +171,7 @@ impl Reconciler {
             .inspect_err(|error| debug!(%error, "changes of links are detected late"))
             .unwrap_or_default();
         loop {
-            // Before the look, so that what changes meanwhile counts as a change.
+            // Drain before the check, so that concurrent changes are detected.
             notices.drain();
             let trouble = match self.look().await {
                 Ok(trouble) => trouble,
@@ -179,7 +179,7 @@ impl Reconciler {
             };
             send_trouble(&self.trouble, trouble);
             let _ = timeout(MAX_CHECK_INTERVAL, notices.next()).await;
-            // Who changes one thing often changes many; one look is enough for all.
+            // Changes come in bursts, and one check covers them all.
             sleep(SETTLE_DELAY).await;
         }
     }
@@ -201,7 +201,7 @@ impl Reconciler {
             let desired = desired.lock().await;
             let faults = seen.faults(&desired, &self.names);
             self.names = seen.names(&desired, &self.names);
-            // What comes later may be well once the first is.
+            // Repairing the first fault may resolve later ones.
             let next = faults.iter().find(|fault| !tried.contains(*fault));
             let Some(fault) = next.cloned() else {
                 let ports = containers::ports(&seen.links, &desired);
@@ -320,7 +320,7 @@ impl Reconciler {
         }
     }
 
-    /// A bridge that has to be made anew gets the number it had: sockets that are bound to it hear again.
+    /// A recreated bridge gets its old index, so that sockets bound to it receive again.
     async fn put_bridge_right(&self, switch: &NetworkLinks) -> Result<(), BridgeError> {
         let name = &switch.bridge.name;
         if !self.netlink.exists(name).await? {

@@ -1,8 +1,7 @@
-//! Who may send frames to the VXLAN port: nobody but the peers both ends of whose connection trust what
-//! is between.
+//! Restricts the VXLAN port to peers for which both ends trust the underlay between them.
 //!
-//! A VXLAN packet says nothing of who sent it, and the kernel takes it from anybody. So a table of our
-//! own, `inet weft`, drops what comes to the port from an address that is not in its set:
+//! VXLAN packets are unauthenticated, and the kernel accepts them from anyone. So weft's table `inet weft` drops
+//! packets to the port from addresses outside its set:
 //!
 //! ```text
 //!   set fast     the hosts of those peers
@@ -12,13 +11,13 @@
 //!                to the port: drop
 //! ```
 //!
-//! The first rule is for senders on this host: a container of whatever network can write the address of a peer into
-//! its packets, but they come out of its own interface. Those let in come next, because all their packets go through
-//! these rules: the kernel's VXLAN was seen to take 3 % less processor time a byte than with two rules for strangers.
+//! The first rule stops local senders: a container on any network can spoof a peer's address, but its packets arrive on
+//! its own interface. Admitted peers come next, because all their packets traverse these rules: the kernel's VXLAN was
+//! measured to use 3 % less CPU time per byte than with two rules for unknown senders.
 //!
-//! Others flush whatever they find (a firewall that is loaded anew does): a [`Guard`] looks again when
-//! something changed, and puts back what is missing. All calls of `nft` are its task's, however long they take: who
-//! gives it orders looks later what became of them.
+//! Other programs may flush the rules, as a firewall reload does, so a [`Guard`] rechecks after every change and
+//! restores what is missing. Its task makes all `nft` calls, however slow; callers submit requests and check the result
+//! later.
 //!
 //! Invariant: each change is one transaction; at no time is the port open wider than before or after.
 
@@ -35,7 +34,7 @@ use tracing::{info, warn};
 use crate::forward::changes::Changes;
 use crate::nft::{self, NftError};
 
-/// Why strangers could not be kept out, so that nobody is let in.
+/// Why unknown senders cannot be blocked; no sender is admitted then.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum GuardError {
     /// There is no tool to do it with.
@@ -73,7 +72,7 @@ struct Order {
     admitted: Option<BTreeSet<Ipv4Addr>>,
 }
 
-/// What became of the orders.
+/// The result of the requests.
 #[derive(Debug, Clone, Default)]
 struct Found {
     /// The last one that was carried out, or failed.
@@ -83,7 +82,7 @@ struct Found {
 }
 
 impl Guard {
-    /// Has a task wait for orders about a port. To be called on a tokio runtime.
+    /// Starts the task that guards a port. Call this on a tokio runtime.
     pub fn start(port: u16) -> Self {
         let (orders, ordered) = watch::channel(Order::default());
         let (sender, found) = watch::channel(Found::default());
@@ -133,13 +132,13 @@ impl Guard {
     }
 }
 
-/// Whom a guard of an earlier run lets in; nobody if there is none.
+/// The senders admitted by an earlier run's rules; empty if there are none.
 pub async fn admitted() -> BTreeSet<Ipv4Addr> {
     let listed = nft::ask(LIST).await;
     Listed::read(&listed.unwrap_or_default()).admitted
 }
 
-/// Takes the rules away. Where there is no `nft` there is nothing to take away.
+/// Removes the rules. Does nothing if `nft` is missing.
 ///
 /// # Errors
 /// [`GuardError`]; then everything is as it was.
@@ -153,7 +152,7 @@ pub async fn remove() -> Result<(), GuardError> {
 }
 
 async fn keep(port: u16, mut orders: watch::Receiver<Order>, found: watch::Sender<Found>) {
-    // Before the rules, so that whatever becomes of them counts as a change.
+    // Subscribe before writing the rules, so that no change to them is missed.
     let mut changes = Changes::watch();
     let mut rules = Rules {
         port,
@@ -175,7 +174,7 @@ async fn keep(port: u16, mut orders: watch::Receiver<Order>, found: watch::Sende
             () = changes.next(), if order.admitted.is_some() => {
                 let admitted = order.admitted.iter().flatten().copied().collect();
                 let done = rules.put_back(&admitted, &mut changes).await;
-                // What changes rules often changes many; one look is enough for all.
+                // Rule changes come in bursts, and one check covers them all.
                 sleep(SETTLE_DELAY).await;
                 done
             }
@@ -198,11 +197,11 @@ async fn keep(port: u16, mut orders: watch::Receiver<Order>, found: watch::Sende
 #[derive(Debug, Default)]
 struct Rules {
     port: u16,
-    /// Whether the kernel can tell by which way answers would go, once that was tried.
+    /// Whether the kernel supports the reverse path check; `None` until tried.
     by_way: Option<bool>,
     /// They were written, and nobody has looked since.
     written: bool,
-    /// It was said that this host's `nft` does not show them.
+    /// Whether we logged that this host's `nft` does not list them.
     unseen: bool,
 }
 
@@ -231,7 +230,7 @@ impl Rules {
         admitted: &BTreeSet<Ipv4Addr>,
         changes: &mut Changes,
     ) -> Result<(), GuardError> {
-        // Before the look, so that what changes meanwhile counts as a change.
+        // Snapshot before the check, so that concurrent changes are detected.
         changes.note();
         let ours = std::mem::take(&mut self.written);
         let listed = look().await;
@@ -259,7 +258,7 @@ impl Rules {
     }
 }
 
-/// What there is of the table; `None` if `nft` does not tell.
+/// The table's contents; `None` if `nft` cannot list them.
 async fn look() -> Option<Listed> {
     match nft::ask(LIST).await {
         Ok(listed) => Some(Listed::read(&listed)),
@@ -270,7 +269,7 @@ async fn look() -> Option<Listed> {
     }
 }
 
-/// What is told of the table, in words: not every `nft` has JSON.
+/// The table as parsed from text output: not every `nft` has JSON.
 #[derive(Debug, Default)]
 struct Listed {
     rules: usize,
@@ -326,7 +325,7 @@ flush set inet weft fast
     script
 }
 
-/// What tells of the table.
+/// The arguments that list the table.
 const LIST: &[&str] = &["list", "table", "inet", "weft"];
 /// How many rules there are, where the kernel has what all of them need.
 const RULES: usize = 3;

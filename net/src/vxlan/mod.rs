@@ -1,19 +1,19 @@
-//! The kernel's own way to other hosts: a VXLAN device as one more port of the bridge.
+//! The fast datapath to other hosts: a VXLAN device as another port of the bridge.
 //!
 //! ```text
 //!   container ── bridge ──┬── TAP: whatever is flooded, and MACs of peers the router seals frames for
 //!                         └── VXLAN: MACs of peers that let us in; nothing is flooded into it
 //! ```
 //!
-//! The bridge says which MACs are behind the device ([`crate::fdb`]), the device to which host each of
-//! them goes ([`send_to`]). Neither learns. An entry of the bridge without one of the device is a hole:
-//! who changes both makes the device's first and removes it last.
+//! The bridge's entries say which MACs are behind the device ([`crate::fdb`]); the device's entries map each MAC to a
+//! host ([`send_to`]). Neither learns. A bridge entry without a device entry is a black hole, so add the device entry
+//! first and remove it last.
 //!
-//! The kernel listens on every address of the host, whatever a device is told. So the device is up only
-//! while a [`guard`] stands before the port.
+//! The kernel listens on all host addresses regardless of the device's settings. So the device is up only while a
+//! [`guard`] protects the port.
 //!
-//! Invariant: like those for the bridge, every function brings about a state and may be repeated; one
-//! that finds the device as it should be does not disturb what it carries.
+//! Invariant: as for the bridge, every function is idempotent, and does not disturb traffic if the device is already
+//! configured correctly.
 
 pub mod guard;
 
@@ -36,7 +36,7 @@ use crate::netlink::{NetlinkResultExt, attribute};
 use crate::ownership::is_marked;
 use crate::{Netlink, NetlinkError, fdb};
 
-/// What a device should be.
+/// The desired configuration of a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VxlanConfig {
     /// Its name, `weft-vx` unless the operator says otherwise.
@@ -47,7 +47,7 @@ pub struct VxlanConfig {
     pub port: u16,
 }
 
-/// Why there is no device as it should be.
+/// Why the device cannot be set up.
 #[derive(Debug, Error)]
 pub enum VxlanError {
     /// The kernel refused something.
@@ -65,8 +65,8 @@ pub enum VxlanError {
     Foreign(String),
 }
 
-/// Makes the device a port of the bridge, or brings one that is there to the state it should be in, and
-/// answers its link number. The [`guard`] must stand before.
+/// Creates the device as a port of the bridge, or reconfigures an existing one, and returns its link index. The
+/// [`guard`] must already be in place.
 pub async fn ensure_vxlan(
     netlink: &Netlink,
     config: &VxlanConfig,
@@ -102,7 +102,7 @@ pub async fn is_there(netlink: &Netlink, config: &VxlanConfig) -> Result<bool, N
     Ok(link.is_some_and(|link| is_as(&link, config)))
 }
 
-/// Removes a VXLAN device of ours. That there is none is fine, and another link of this name is left alone.
+/// Removes weft's VXLAN device. Succeeds if there is none, and leaves any other link of this name alone.
 pub async fn remove(netlink: &Netlink, name: &str) -> Result<(), NetlinkError> {
     match netlink.find_link(name).await? {
         Some(link) if is_kind(&link, &InfoKind::Vxlan) && is_marked(&link) => {
@@ -135,7 +135,7 @@ pub async fn send_to(
     added.to(|| format!("have {name} send frames for {mac} to {host}"))
 }
 
-/// Takes that back. That there is no such thing, or no device, is fine.
+/// Removes that entry. Succeeds if the entry or the device does not exist.
 pub async fn forget(netlink: &Netlink, name: &str, mac: MacAddr) -> Result<(), NetlinkError> {
     let Some(link) = netlink.find_link(name).await? else {
         return Ok(());
@@ -181,15 +181,15 @@ async fn make(netlink: &Netlink, config: &VxlanConfig) -> Result<(), NetlinkErro
     added.to(|| format!("add the VXLAN {name}; `modprobe vxlan` may help"))
 }
 
-/// What the device is told when it is made, and is looked for in one that is there. Without a local
-/// address: a host may have several ways to its peers.
+/// The settings for a new device, also checked on an existing one. No local address is set, since a host may have
+/// several paths to its peers.
 fn parts(config: &VxlanConfig) -> [InfoVxlan; 5] {
     [
         InfoVxlan::Id(number_of(config.network)),
         InfoVxlan::Port(config.port),
         InfoVxlan::Learning(false),
         InfoVxlan::Ttl(TTL),
-        // Pieces would hide from the probes that a path is too narrow.
+        // Fragmentation would hide a small path MTU from the probes.
         InfoVxlan::Df(VxlanDf::Set),
     ]
 }
