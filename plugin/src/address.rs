@@ -1,8 +1,8 @@
-//! How people say which address they want.
+//! The syntax for requesting an address.
 //!
-//! The grammar is Weave Net's, so that scripts move over: `ip:A.B.C.D/N` or bare `A.B.C.D/N` is
-//! exactly that address, `net:A.B.C.D/N` any of that subnet, `net:default` one of the default subnet
-//! of each family, IPv4 and IPv6, that there is a range of. No address at all means `net:default`.
+//! It is Weave Net's, so existing scripts keep working: `ip:A.B.C.D/N` or bare `A.B.C.D/N` is exactly that address,
+//! `net:A.B.C.D/N` any address in that subnet, and `net:default` one from the default subnet of each family (IPv4,
+//! IPv6) that has a range. Giving no address means `net:default`.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -14,15 +14,15 @@ use weft_api::{Cidr, ParseCidrError};
 /// Which address is wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum AddressSpec {
-    /// This one.
+    /// Exactly this address.
     Exact(Cidr),
-    /// Any of this subnet.
+    /// Any address in this subnet.
     Subnet(Cidr),
-    /// Any of each default subnet: of IPv4, of IPv6.
+    /// One address from each default subnet, IPv4 and IPv6.
     DefaultSubnet,
 }
 
-/// Text that asks for no address.
+/// Why text is not a valid address request.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ParseAddressError {
     /// The part after `ip:` or `net:` is no CIDR.
@@ -37,7 +37,7 @@ pub enum ParseAddressError {
 }
 
 impl AddressSpec {
-    /// Whether an address somebody holds is one that this asks for.
+    /// Whether a held address matches this request.
     pub fn selects(self, held: Cidr, mut default_subnets: impl Iterator<Item = Cidr>) -> bool {
         match self {
             Self::Exact(cidr) => cidr.addr() == held.addr(),

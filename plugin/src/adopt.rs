@@ -1,7 +1,7 @@
-//! Running containers that another system had put on the network of this host, taken over as they are: with their
-//! interfaces, addresses and MACs. They notice nothing but a moment without frames.
+//! Takes over running containers that another system attached on this host, keeping their interfaces, addresses and
+//! MACs. They see only a brief interruption of traffic.
 //!
-//! Their interfaces are ports of our bridge already; what is missing is that the router knows of them.
+//! Their interfaces are already ports of weft's bridge; they only need registering with the router.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -17,17 +17,17 @@ use crate::{AddressSpec, Container, Target};
 /// How long a container's own address may take.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What became of the containers.
+/// The result of adoption.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Adopted {
-    /// Those that are ours now, by the names Docker has for them.
+    /// The Docker names of the adopted containers.
     pub containers: Vec<String>,
-    /// Those that are not, each with the reason.
+    /// The containers that were not adopted, each with the reason.
     pub left: Vec<String>,
 }
 
 impl Adopted {
-    /// Takes down what became of one, which may be none of the network's.
+    /// Records the result for one container, which may not be on the network at all.
     fn note(&mut self, name: String, done: Result<bool, impl Display>) {
         match done {
             Ok(false) => {}

@@ -1,6 +1,6 @@
-//! Writing a tar archive: as much of the format (POSIX `ustar`) as a plugin's root takes.
+//! Writes a tar archive, using only as much of POSIX `ustar` as a plugin's root file system needs.
 //!
-//! Everything in it is root's, and from the beginning of time, so that the same files give the same bytes.
+//! All entries are owned by root and have timestamp zero, so the output is reproducible.
 
 use std::io::Write;
 
@@ -19,7 +19,7 @@ impl Archive {
         self.entry(name, FILE, mode, data)
     }
 
-    /// All of it.
+    /// Finishes the archive and returns its bytes.
     pub(crate) fn end(mut self) -> Vec<u8> {
         self.0.resize(self.0.len() + 2 * BLOCK, 0);
         self.0
@@ -57,7 +57,7 @@ fn block(name: &str, kind: u8, mode: u32, size: usize, sum: &str) -> Option<[u8;
     field(&mut rest, 12, "00000000000")?;
     field(&mut rest, 8, sum)?;
     field(&mut rest, 1, char::from(kind).encode_utf8(&mut [0; 4]))?;
-    // What it is a link to.
+    // The link target.
     field(&mut rest, 100, "")?;
     field(&mut rest, 8, "ustar\x0000")?;
     Some(block)

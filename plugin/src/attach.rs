@@ -36,17 +36,17 @@ pub use ifname::{HOST_PREFIX, IFNAME, ifname};
 pub struct AttachOptions {
     /// The name it gets; none = what Docker calls it.
     pub name: Option<String>,
-    /// Whether it is called as Docker calls it, if it gets no other name.
+    /// Whether to use its Docker names if no name is given.
     pub own_names: bool,
     /// Whether multicast goes over the network.
     pub multicast_route: bool,
-    /// Whether it gets a name and a way to the resolver.
+    /// Whether it gets a name and a route to the resolver.
     pub dns: bool,
     /// How long to wait for addresses; none = until the caller gives up.
     pub timeout: Option<Duration>,
     /// The network it is put on.
     pub network: NetworkKey,
-    /// Labels that policies may ask for, beside those that Docker knows; none = as before.
+    /// Labels for policies to select on, in addition to Docker's; none = unchanged.
     pub labels: BTreeMap<String, String>,
     /// Rate limit in bits per second, for each direction; none = what its label says.
     pub bandwidth: Option<u64>,
@@ -67,21 +67,21 @@ impl Default for AttachOptions {
     }
 }
 
-/// What came of it.
+/// The result of attaching.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attached {
     /// The addresses asked for, in that order.
     pub addresses: Vec<Cidr>,
     /// The names registered.
     pub names: Vec<String>,
-    /// What went otherwise than might be expected.
+    /// Notes about anything unexpected.
     pub notes: Vec<String>,
 }
 
 /// Puts a container on the network, or gives it further addresses.
 ///
 /// # Errors
-/// See [`AttachError`]; whatever was made on the way is undone.
+/// See [`AttachError`]; partial changes are rolled back.
 pub async fn attach(
     client: &Client,
     target: &Target,
@@ -92,11 +92,11 @@ pub async fn attach(
     attach_found(client, target, &container, addresses, options).await
 }
 
-/// Sees to it that there are ranges for the subnets that addresses are asked of, as Docker's `--subnet`
-/// does: one that is outside of all ranges becomes one. Without address allocation nothing is made.
+/// Ensures that each requested subnet has a range, like Docker's `--subnet`: a subnet outside all ranges becomes a new
+/// one. Does nothing if address allocation is off.
 ///
 /// # Errors
-/// There can be no such range.
+/// Such a range cannot be created.
 pub async fn make_ranges(client: &Client, addresses: &[AddressSpec]) -> Result<(), CallError> {
     let subnets = addresses.iter().filter_map(|spec| match spec {
         AddressSpec::Subnet(subnet) => Some(*subnet),
@@ -126,7 +126,7 @@ pub(crate) async fn has_plugin_interface(ns: &NetNs) -> bool {
 /// [`attach`] for a container that is found already; the target is what errors call it.
 ///
 /// # Errors
-/// See [`AttachError`]; whatever was made on the way is undone.
+/// See [`AttachError`]; partial changes are rolled back.
 pub async fn attach_found(
     client: &Client,
     target: &Target,
@@ -179,7 +179,7 @@ pub async fn attach_found(
         return Err(error);
     }
     if docker.is_some() {
-        // Without it the container is attached after a restart all the same, only without these options.
+        // If this fails, the container is still reattached after a restart, but without these options.
         let kept = kept(&attachment, options);
         let _ = client.keep_attachment(&container.id, &kept).await;
     }

@@ -1,7 +1,7 @@
-//! Taking addresses back from a container, and the interface with the last one.
+//! Removes addresses from a container, and the interface along with the last one.
 //!
-//! Nothing here waits for other peers, so that a container can always be taken down; and nothing
-//! needs the container to run still, so that what a dead one held can be freed.
+//! Nothing here waits for other peers, so a container can always be taken down. The container need not be running, so a
+//! dead one's addresses can be freed.
 
 use anyhow::bail;
 use futures_util::future::try_join_all;
@@ -15,11 +15,11 @@ use crate::find::FindError;
 use crate::obtain::or_default;
 use crate::{AddressSpec, Container, Target};
 
-/// Takes the addresses that are meant from a container; none named means those of the default
-/// subnet. Says which they were; none at all is no error.
+/// Removes the given addresses from a container, or by default those in the default subnet. Returns the addresses
+/// removed, which may be none.
 ///
 /// # Errors
-/// It is not found, or the router refuses. What was done so far stays done; detaching again goes on.
+/// The container is not found, or the router refuses. Completed steps are kept; detaching again resumes.
 pub async fn detach(
     client: &Client,
     target: &Target,
@@ -103,7 +103,7 @@ async fn detach_one(
     // The router has a container leave its networks with its last address, which counts where there is
     // no interface to look at any more.
     let free = async |cidr: &Cidr| unless_not_found(client.free(&container.id, cidr.addr()).await);
-    // Together, since each answer waits for the disk, and whoever puts back what containers lose goes by what they hold.
+    // Free concurrently: each request waits for the disk, and upkeep restores interfaces from the addresses held.
     try_join_all(meant.iter().map(free)).await?;
     if let Some(ns) = container.ns.as_ref().filter(|_| !meant.is_empty()) {
         leave(client, &container.id, ns).await?;

@@ -1,7 +1,7 @@
-//! What is asked of Docker: which process a container is, and what it is called.
+//! A Docker API client, to find a container's process and names.
 //!
-//! Only a local unix socket will do: the namespaces of a container on another host are out of reach.
-//! Nothing here runs inside a call that Docker makes to a plugin; it would wait for itself.
+//! Only a local unix socket is supported, since namespaces on another host are inaccessible. Nothing here may run
+//! inside a call from Docker to a plugin: it would deadlock.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ pub(crate) use names::{NameSources, aliases_at, is_made_up};
 pub(crate) use networks::RunningEndpoint;
 pub use service::Service;
 
-/// What the ids begin with of interfaces on networks of Docker's, and of their names.
+/// The id prefix for interfaces on Docker's networks, and for their names.
 pub const ENDPOINT_PREFIX: &str = "docker-endpoint:";
 
 /// A Docker daemon on this host.
@@ -40,7 +40,7 @@ pub struct Docker {
     daemon: Daemon,
 }
 
-/// What Docker says of one container.
+/// Docker's details of one container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DockerContainer {
     /// Its whole id.
@@ -75,22 +75,22 @@ pub struct Endpoint {
     pub addresses: Vec<IpAddr>,
 }
 
-/// Something Docker tells of.
+/// An event from Docker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A container runs.
+    /// A container started.
     Began(ContainerId),
     /// A container does not run any more, or is removed.
     Ended(ContainerId),
-    /// A container was called so before.
+    /// A container was renamed; this is its old name.
     Renamed(ContainerId, String),
-    /// A container is on other networks, or goes on.
+    /// A container changed networks, or resumed.
     Changed,
     /// A network came or went.
     Network,
 }
 
-/// Why Docker does not tell.
+/// Why a query to Docker failed.
 #[derive(Debug, Error)]
 pub enum DockerError {
     /// There is no daemon.
@@ -107,7 +107,7 @@ pub enum DockerError {
     /// No such container.
     #[error("no container is called {0}: see `docker ps`")]
     NoContainer(String),
-    /// The daemon answered something else than it should.
+    /// The daemon's response lacks a field.
     #[error("Docker's answer about {name} has no {field}")]
     Incomplete {
         /// The container asked for.
@@ -122,7 +122,7 @@ pub enum DockerError {
     PluginInUse {
         /// What it is called.
         plugin: String,
-        /// The networks that are its, a blank between them.
+        /// The networks that use it, separated by spaces.
         networks: String,
     },
     /// The id is not one we can keep.
@@ -160,7 +160,7 @@ impl Docker {
         Ok(docker)
     }
 
-    /// Whether it takes new calls: one that ends goes on with those it has.
+    /// Whether the daemon accepts new calls; while shutting down it only finishes existing ones.
     pub async fn is_open(&self) -> bool {
         // Docker answers this whatever it is doing.
         let ping = self.get("/_ping").timeout(PING_TIMEOUT);
@@ -230,7 +230,7 @@ impl Docker {
     }
 }
 
-/// What an event means here, if anything.
+/// Translates a Docker event, if it is relevant.
 fn told(mut event: EventMessage) -> Option<Event> {
     let container = || ContainerId::new(event.actor.id).ok();
     match (event.kind.as_str(), event.action.as_str()) {
@@ -327,7 +327,7 @@ pub(crate) fn container(
     })
 }
 
-/// What happens to containers that a name may hang on.
+/// The container events that may affect names.
 const EVENTS: &[&str] = &[
     "create",
     "start",
@@ -339,7 +339,7 @@ const EVENTS: &[&str] = &[
     "disconnect",
     "health_status",
 ];
-/// Why nobody listens any more.
+/// The error when the event stream ends.
 pub(crate) const NO_EVENTS: &str = "Docker tells of no more events";
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";

@@ -1,7 +1,7 @@
 //! The host itself on the network: addresses on its bridge.
 //!
-//! The router puts them there, since it also has to put them back when it starts anew; only the
-//! obtaining and freeing is ours, as for any other container.
+//! The router assigns them, since it must also restore them after a restart. This module only obtains and frees them,
+//! as for any container.
 
 use anyhow::bail;
 use weft_api::types::Expose;
@@ -15,19 +15,19 @@ use crate::obtain::Obtained;
 /// Whose addresses are replaced by the host's in traffic between the network and the rest of the world.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Masquerade {
-    /// Nobody's.
+    /// No addresses.
     Nobody,
-    /// Everybody's, since containers may have no way back to the world.
+    /// All addresses, since containers may have no return route to the outside.
     Everybody,
-    /// Those of containers, which have the host as their gateway. They see who comes by a published port.
+    /// Only those of containers, which use the host as their gateway. They see the real clients of published ports.
     Containers,
 }
 
-/// Gives the host addresses on the network, and perhaps a name. Doing it again changes nothing and
-/// says the same.
+/// Gives the host addresses on the network, and optionally a name. Repeating the call changes nothing and returns the
+/// same result.
 ///
 /// # Errors
-/// There is no address for the host, or the router refuses; whatever was made on the way is undone.
+/// No address is available, or the router refuses; partial changes are rolled back.
 pub async fn expose(
     client: &Client,
     addresses: &[AddressSpec],
@@ -73,11 +73,11 @@ async fn run(
     Ok(())
 }
 
-/// Takes such addresses back; none named means those of the default subnet. Says which they were;
-/// none at all is no error.
+/// Removes the given addresses from the host, or by default those in the default subnet. Returns the addresses removed,
+/// which may be none.
 ///
 /// # Errors
-/// The router refused, or is not there. What was done so far stays done; hiding again goes on.
+/// The router refused, or is not running. Completed steps are kept; hiding again resumes.
 pub async fn hide(client: &Client, addresses: &[AddressSpec]) -> anyhow::Result<Vec<Cidr>> {
     let id = ContainerId::expose();
     let network = client.network().await?;

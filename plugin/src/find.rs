@@ -1,9 +1,8 @@
-//! From what people typed to a container: a lasting id and an open network namespace.
+//! Resolves user input to a container: a stable id and an open network namespace.
 //!
-//! The id is what addresses and names are filed under, so it must neither change while the container
-//! lives nor be met again afterwards: Docker's own id; for a process its number with its start
-//! time, since numbers are used again; for a namespace its path, so that one that is made anew
-//! under the same name gets its address back.
+//! Addresses and names are keyed by the id, so it must not change during the container's life or be reused afterwards.
+//! It is Docker's own id; for a process, its PID and start time, since PIDs are reused; for a namespace, its path, so
+//! that one recreated under the same name gets its address back.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -42,7 +41,7 @@ pub enum FindError {
         /// What the system says.
         source: io::Error,
     },
-    /// Docker does not tell.
+    /// The query to Docker failed.
     #[error("{0}")]
     Docker(#[from] DockerError),
     /// The path or name is not one we can keep.
@@ -51,8 +50,8 @@ pub enum FindError {
 }
 
 impl Container {
-    /// Finds what a target means. A Docker container or a namespace path that is there no longer is
-    /// found without a namespace, so that what it held can still be freed.
+    /// Resolves a target. A Docker container or namespace path that is gone is returned without a namespace, so that
+    /// its resources can still be freed.
     ///
     /// # Errors
     /// There is no such process or container, or its namespace cannot be opened.
@@ -85,10 +84,10 @@ impl Container {
     }
 }
 
-/// In which way a container is gone that was attached by a process or a namespace.
+/// How a container that was attached by process or namespace has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
-    /// Its id is nobody's any more.
+    /// Its id will not be used again.
     ForGood,
     /// The namespace may be made anew under its path.
     ForNow,

@@ -1,14 +1,14 @@
-//! Putting containers on the network, from outside the router: callers of `api` that use `net`.
+//! Attaches containers to the network from outside the router, by calling `api` and using `net`.
 //!
-//! The router gives out addresses and names and owns the bridge; whoever attaches a container makes
-//! the interface, in the namespaces where it runs. So attaching works for anything with a network
-//! namespace, and the router need not know Docker.
+//! The router allocates addresses and names and owns the bridge; the process that attaches a container creates the
+//! interface, in its own namespaces. So anything with a network namespace can be attached, and the router needs no
+//! knowledge of Docker.
 //!
 //! [`Target`] and [`AddressSpec`] are what people type; [`find`] turns the first into a
 //! [`Container`]; [`runtime`] and [`proxy`] attach what Docker starts, [`cni`] what podman and Kubernetes do; [`network`] is Docker's plugin, which
 //! [`managed`] has Docker run for a swarm; [`watch`] follows what Docker does; [`adopt`] takes over what Weave Net attached; [`attach`], [`detach`], [`expose`], [`names`] and [`list`] are one command each.
 //!
-//! Invariant: a command that fails has given back whatever it was given on the way.
+//! Invariant: a command that fails releases everything it acquired.
 #![forbid(unsafe_code)]
 
 pub mod address;
@@ -47,7 +47,7 @@ pub use docker::DockerNames;
 pub use find::Container;
 pub use target::{ParseTargetError, Target};
 
-/// An error of the system with what could not be done to which file.
+/// Adds the failed action and the file's path to a system error.
 pub(crate) fn cannot(action: &str, path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error {
     let what = format!("cannot {action} {}", path.display());
     move |error| anyhow!("{what}: {error}")

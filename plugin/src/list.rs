@@ -1,7 +1,7 @@
-//! Who is on the network on this host: what `weft ps` shows.
+//! The interfaces that this host has on the network, as `weft ps` shows them.
 //!
-//! Addresses are read off the interfaces themselves, not out of the router's books, because this is
-//! the command one looks with when the two disagree.
+//! Addresses are read from the interfaces, not from the router's records, because this command is used to investigate
+//! when the two disagree.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;

@@ -1,11 +1,11 @@
-//! `weft setup docker-plugin`: this program as a plugin that Docker itself runs. A swarm takes no other.
+//! `weft setup docker-plugin`: installs this program as a Docker managed plugin, the only kind a swarm accepts.
 //!
-//! Docker makes one of an archive: a `config.json`, and a root for its process. In that root are the
-//! program that runs here and the libraries it is linked with, and nothing else; it has the host's
-//! network, the right to make interfaces there, and the router's socket, by a mount.
+//! Docker creates it from an archive with a `config.json` and a root file system, which holds only this program and its
+//! libraries. The plugin gets the host's network, the right to create interfaces there, and the router's socket through
+//! a mount.
 //!
-//! The mount is of all of `/run`, for reading, because Docker does not start a plugin whose mount is not
-//! there, and the router's own directory comes only with the router.
+//! All of `/run` is mounted read-only, because Docker does not start a plugin whose mount source is missing, and the
+//! router's own directory exists only once the router has started.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,26 +17,26 @@ use crate::archive::Archive;
 use crate::cannot;
 use crate::docker::Docker;
 
-/// How the plugin is called unless somebody chose a name.
+/// The plugin's default name.
 pub const NAME: &str = "weft2";
 
-/// What came of it.
+/// The result of installing or removing the plugin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Managed {
-    /// Docker runs it now.
+    /// It was created and enabled.
     Made,
-    /// Docker had it, and ran it.
+    /// It already existed and was enabled.
     Unchanged,
-    /// Docker had it, and runs it now.
+    /// It already existed and is now enabled.
     Enabled,
-    /// Docker had it no more.
+    /// It was removed.
     Removed,
     /// Docker did not have it.
     Absent,
 }
 
-/// Makes the plugin of this program, for a router with this socket, and has Docker run it. One of that
-/// name that is there stays as it is, whatever made it.
+/// Creates and enables the plugin from this program, for the router with this socket. An existing plugin of that name
+/// is kept, whatever its origin.
 pub async fn install(name: &str, router: &Path) -> anyhow::Result<Managed> {
     let docker = Docker::open().await?;
     match docker.plugin_is_enabled(name).await? {
@@ -52,10 +52,10 @@ pub async fn install(name: &str, router: &Path) -> anyhow::Result<Managed> {
     Ok(Managed::Made)
 }
 
-/// Has Docker forget it.
+/// Removes the plugin.
 ///
 /// # Errors
-/// Docker does not do it: networks use the plugin.
+/// Docker refuses because networks use the plugin.
 pub async fn undo(name: &str) -> anyhow::Result<Managed> {
     let docker = Docker::open().await?;
     let Some(enabled) = docker.plugin_is_enabled(name).await? else {

@@ -8,8 +8,8 @@ use weft_api::{Client, ContainerId};
 use crate::calls::{add_name, remove_names};
 use crate::{Container, DockerNames, Target};
 
-/// All names of a Docker container, with the domain behind: its name, its host name, its aliases,
-/// each once. A host name in another domain is not ours to answer for.
+/// A Docker container's fully qualified names, without duplicates: its name, host name and aliases. A host name in
+/// another domain is excluded.
 pub fn of_container(docker: &DockerNames, domain: &str) -> Vec<String> {
     let domain = domain.trim_matches('.').to_ascii_lowercase();
     let full = |name: &String| {
@@ -53,7 +53,7 @@ pub struct NameArgs {
     pub name: Option<String>,
 }
 
-/// Adds records; says how many.
+/// Adds records and returns their number.
 ///
 /// # Errors
 /// The container is not found or has nothing to name, or the router refuses. Records added before the failure stay.
@@ -82,7 +82,7 @@ pub async fn add(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
     Ok(added)
 }
 
-/// Removes the records that match all that is given; says how many.
+/// Removes the records that match all given criteria and returns their number.
 pub async fn remove(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
     let id = match find(args).await? {
         Some(found) => found.id,

@@ -94,8 +94,8 @@ impl<'a> Obtained<'a> {
         self.all.iter().filter(fresh).copied().collect()
     }
 
-    /// Frees what was not held before: also an address that was on its way to us when we stopped
-    /// waiting for it. What cannot be freed stays; the router shows it under the container's id.
+    /// Frees the newly obtained addresses, including any that was still being allocated when we stopped waiting. An
+    /// address that cannot be freed stays listed under the container's id.
     pub(crate) async fn release(&self) {
         let held = self.client.addresses(self.id).await;
         let held = held.unwrap_or_else(|_| self.fresh());

@@ -1,4 +1,4 @@
-//! Whom a container of Docker's asks for names.
+//! Which DNS servers a Docker container uses.
 
 use std::fs::File;
 use std::io::Read;
@@ -17,7 +17,7 @@ use crate::setup::{DAEMON_JSON, settings};
 /// How much of a `resolv.conf` is read: the container may have made it as long as it likes.
 const MAX_READ: u64 = 64 * 1024;
 
-/// Whether the questions of a container get to this resolver; none if that cannot be found out.
+/// Whether a container's queries reach this resolver; `None` if unknown.
 pub async fn is_asked_by(docker: &Docker, container: &str, resolver: Ipv4Addr) -> Option<bool> {
     let (resolv_conf, chosen) = docker.dns_settings(container).await.ok()?;
     let text = beginning(&resolv_conf)?;

@@ -1,8 +1,7 @@
-//! `weft setup docker`: the runtime put into dockerd's configuration, and the resolver if so wished, or taken
-//! out again.
+//! `weft setup docker`: adds the runtime, and optionally the resolver, to dockerd's configuration, or removes them.
 //!
-//! dockerd's file is other people's: all that is not ours stays, in it as in the copy that is kept of it,
-//! and what we cannot read we do not write. A file that says already what it should is not touched.
+//! The file is not ours: other settings are preserved, in the file and in its backup, and a file we cannot parse is
+//! never written. A file that is already correct is not touched.
 
 pub mod dockerd;
 mod file;
@@ -34,14 +33,14 @@ pub struct DaemonSettings<'a> {
     pub runtime: &'a Path,
     /// Whether it is the runtime of all containers, where none is named.
     pub default: bool,
-    /// Whom all containers ask for names, if it is to be weft's.
+    /// weft's resolver, if all containers should use it.
     pub resolver: Option<&'a Resolver>,
 }
 
-/// What came of it.
+/// The result of changing the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Setup {
-    /// It was as it should be.
+    /// It was already correct.
     Unchanged,
     /// The file was written; this is a copy of it as it was, if there was one.
     Written(Option<PathBuf>),
@@ -63,7 +62,7 @@ pub fn link(program: &Path) -> anyhow::Result<PathBuf> {
             link.display()
         ),
         Ok(_) | Err(_) => {
-            // A link that leads nowhere is one that a program left which is there no more.
+            // A dangling link was left by a program that no longer exists.
             let fresh = link.with_extension(format!("{}", std::process::id()));
             symlink(program.file_name().unwrap_or_default(), &fresh)
                 .map_err(cannot("make", &fresh))?;
@@ -73,12 +72,12 @@ pub fn link(program: &Path) -> anyhow::Result<PathBuf> {
     }
 }
 
-/// What [`install`] did, until it is known that dockerd takes it.
+/// The changes made by [`install`], kept until dockerd is known to accept them.
 #[derive(Debug)]
 pub struct Installed {
     file: File,
     note: Note,
-    /// What came of it.
+    /// The result.
     pub done: Setup,
 }
 
@@ -99,7 +98,7 @@ impl Installed {
 /// Puts what is wanted into dockerd's configuration. `flags` are those that a running dockerd was started with.
 ///
 /// # Errors
-/// There are settings of somebody's in the way, or the file cannot be used; it is as it was then.
+/// Existing settings conflict, or the file is unusable; it is then unchanged.
 pub fn install(
     config: &Path,
     wanted: DaemonSettings<'_>,
@@ -148,10 +147,10 @@ pub fn install(
     Ok(installed)
 }
 
-/// Runtime and resolver taken out again, in two steps: what a running dockerd must read, and what stays.
+/// Removes the runtime and resolver in two steps: an interim file for a running dockerd to reload, then the final one.
 ///
-/// A dockerd that reads its configuration again changes only what is in it: where our runtime was the default and no
-/// other is named, it stays the default, though it is not known any more; Docker 20.10 crashes then.
+/// On reload, dockerd changes only the settings present in the file. If our runtime was the default and no other is
+/// named, it stays the default although it is no longer defined, which crashes Docker 20.10.
 #[derive(Debug)]
 pub struct Undo {
     file: File,

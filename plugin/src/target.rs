@@ -1,4 +1,4 @@
-//! How people say which container they mean.
+//! The syntax for naming a container.
 //!
 //! `pid:N` is the network namespace of a process, `netns:NAME` one that `ip netns add` made,
 //! `netns:PATH` one at a path; anything else is the name or id of a Docker container.

@@ -37,8 +37,8 @@ pub use failed_starts::start_given_up;
 use naming::Naming;
 use reattach::attach_again;
 
-/// Looks again and again, as long as the process runs: at the start, when Docker says that something
-/// happened, and from time to time; and waits for Docker where there is none.
+/// Checks for the life of the process: at startup, on Docker's events, and periodically. Waits for Docker if it is not
+/// running.
 pub async fn watch(router: Client) {
     let mut watch = Watch::new(router);
     let mut wait = RETRY.0;
@@ -62,7 +62,7 @@ pub async fn watch(router: Client) {
 
 /// A problem with a container that has no interface.
 enum Leftover<'a> {
-    /// It runs and holds these addresses: Docker has started it anew.
+    /// It is running and holds these addresses: Docker restarted it.
     Loose(&'a [Cidr]),
     /// It does not run, but has names.
     Named,
@@ -75,14 +75,14 @@ enum Leftover<'a> {
 struct RecentEvents {
     /// Containers that ended a moment ago, and when we heard it.
     ended: BTreeMap<ContainerId, Instant>,
-    /// Containers that were called so before.
+    /// Renamed containers and their former names.
     renamed: Vec<(ContainerId, String)>,
 }
 
 struct Watch {
     router: Client,
     naming: Naming,
-    /// What has something and should not, and since when.
+    /// Containers with leftover addresses or names, and since when.
     suspects: BTreeMap<ContainerId, Instant>,
     news: Arc<Mutex<RecentEvents>>,
 }
@@ -104,9 +104,9 @@ impl Watch {
         }
     }
 
-    /// Looks at each event; comes back when there are no more.
+    /// Runs a check on each event; returns when the event stream ends.
     async fn until_events_end(&mut self, docker: &Docker) -> anyhow::Error {
-        // Rung any number of times while a look goes on, it leads to one more.
+        // Any number of notifications during a check cause one more check.
         let bell = Notify::new();
         let news = Arc::clone(&self.news);
         let heard = |event| {
@@ -157,10 +157,10 @@ impl Watch {
         }
     }
 
-    /// Compares, and makes good.
+    /// Compares Docker's containers with the router's records and corrects the differences.
     async fn look(&mut self, docker: &Docker) -> anyhow::Result<()> {
         let ended = self.just_ended();
-        // In this order: what came up meanwhile is in the later ones only, and nothing is amiss with it.
+        // The order matters: a container that starts meanwhile shows only in the later lists, and needs no repair.
         let report = self.router.status().await?;
         let links = Netlink::new()?;
         let ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
@@ -188,8 +188,8 @@ impl Watch {
         news.ended.keys().cloned().collect()
     }
 
-    /// Makes good what is amiss with containers that have something and no interface. Each is looked at
-    /// twice, as somebody else may just be about to make the interface; unless Docker said that it ended.
+    /// Handles containers that have addresses or names but no interface. Each must be seen twice, since its interface
+    /// may be about to be created, unless Docker reported that it ended.
     async fn settle(
         &mut self,
         docker: &Docker,
@@ -275,9 +275,9 @@ const IDLE: Duration = Duration::from_secs(60);
 const SETTLE_DELAY: Duration = Duration::from_secs(5);
 /// Delay of a second check after each event, since Docker's list of containers lags behind its events.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
-/// How long a container has ended just now. The router misses its interface within half of that.
+/// How long a container counts as just ended. The router notices its missing interface within half that time.
 const JUST_ENDED: Duration = Duration::from_secs(2);
-/// The shortest time between two looks.
+/// The shortest time between two checks.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 /// The shortest and the longest wait for Docker.
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));

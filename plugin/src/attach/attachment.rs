@@ -1,4 +1,4 @@
-//! One interface of a container, made in steps that can be taken back.
+//! Creates one container interface, in steps that can be rolled back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -22,7 +22,7 @@ use crate::AddressSpec;
 use crate::calls::{add_name, own_names, remove_names};
 use crate::obtain::Obtained;
 
-/// A subnet, and by way of which neighbour it is reached.
+/// A subnet and its next hop.
 pub(crate) type Route = ((IpAddr, u8), IpAddr);
 
 /// The interface that is wanted.
@@ -37,7 +37,7 @@ pub(crate) struct InterfaceRequest<'a> {
     pub(crate) mac: Option<MacAddr>,
     /// Whether multicast leaves by it.
     pub(crate) multicast_route: bool,
-    /// Whether the container gets its names and a way to the resolver.
+    /// Whether the container gets its names and a route to the resolver.
     pub(crate) dns: bool,
     pub(crate) names: Names,
     /// How long to wait for addresses; none = for ever.
@@ -55,11 +55,11 @@ pub(crate) struct InterfaceRequest<'a> {
 /// The names to register.
 #[derive(Debug)]
 pub(crate) enum Names {
-    /// A name that somebody asked for: without it the container is not attached.
+    /// An explicitly requested name; attaching fails if it cannot be registered.
     Asked(String),
-    /// What an engine calls it: one that cannot be a name here is left out.
+    /// Names from the engine; any that are invalid here are skipped.
     Given(Vec<String>),
-    /// Those that it has already.
+    /// The container's existing names.
     AsBefore,
 }
 
@@ -69,7 +69,7 @@ impl Names {
     }
 }
 
-/// An interface on its way, and how far it got.
+/// An attachment in progress.
 #[derive(Debug)]
 pub(crate) struct Attachment<'a> {
     client: &'a Client,
@@ -84,13 +84,13 @@ pub(crate) struct Attachment<'a> {
     interface: bool,
     /// The names that were registered, at least for some addresses.
     pub(crate) names: Vec<String>,
-    /// What went otherwise than might be expected.
+    /// Notes about anything unexpected.
     pub(crate) notes: Vec<String>,
 }
 
 impl<'a> Attachment<'a> {
-    /// Has the host be in the network; `default` is the default one, which it is in. `obtained` knows what the container
-    /// holds already.
+    /// Joins the host to the network; it is already in `default`, the default one. `obtained` has the addresses that
+    /// the container already holds.
     pub(crate) async fn begin(
         client: &'a Client,
         wanted: InterfaceRequest<'a>,
@@ -116,7 +116,7 @@ impl<'a> Attachment<'a> {
         &self.obtained.all
     }
 
-    /// Gets the addresses, the one step that may take long. After an error [`undo`](Self::undo) is due.
+    /// Obtains the addresses, the only step that may be slow. Call [`undo`](Self::undo) after an error.
     pub(crate) async fn obtain(&mut self, addresses: &[AddressSpec]) -> Result<(), AttachError> {
         tokio::select! {
             done = self.obtained.obtain(addresses, &self.network) => Ok(done?),
@@ -139,7 +139,7 @@ impl<'a> Attachment<'a> {
         self.forget_former_names().await;
         self.announce(&binding).await?;
         let attached = weft_net::attach::attach(self.wanted.ns, &spec).await;
-        // One that is not ours has nothing of us on it, and is not ours to touch.
+        // A foreign interface has none of our configuration and must be left alone.
         self.interface = !matches!(attached, Err(InterfaceError::Foreign { .. }));
         let attached = attached?;
         if attached.host_ifname != binding.port {
@@ -161,8 +161,8 @@ impl<'a> Attachment<'a> {
         Ok(attached)
     }
 
-    /// Tells the router all about an interface before it is there. Until its policies are in force it must not be; they are
-    /// when labels are told of an interface that is known.
+    /// Registers an interface with the router before creating it. It must not exist until its policies are in force,
+    /// which happens when labels are set for a known interface.
     async fn announce(&mut self, binding: &Bind) -> Result<(), AttachError> {
         let wanted = &self.wanted;
         let enforced = async {
@@ -171,7 +171,7 @@ impl<'a> Attachment<'a> {
             let former = self.client.set_labels(wanted.container, engine, operator);
             (note, former.await)
         };
-        // Answers wait for the disk, these together.
+        // Both requests wait for the disk, so run them concurrently.
         let fresh = self.obtained.fresh();
         let ((note, former), registered) = tokio::join!(enforced, self.register(&fresh));
         self.notes.extend(note);
@@ -184,8 +184,8 @@ impl<'a> Attachment<'a> {
         named
     }
 
-    /// Has a name that somebody asked for replace those that the container had before it stopped: with an interface they
-    /// would come back.
+    /// A requested name replaces those the container had before it stopped, which would otherwise return with the
+    /// interface.
     async fn forget_former_names(&self) {
         if self.wanted.names.are_asked() {
             let former = RemoveNames {
@@ -224,8 +224,8 @@ impl<'a> Attachment<'a> {
         refused.map_or(Ok(()), Err)
     }
 
-    /// Has the container use the gateways that are for it from its first packet on. The router looks after that later, and
-    /// does it if it fails here.
+    /// Installs the container's gateway routes before its first packet. The router maintains them afterwards, and
+    /// installs them if this fails.
     async fn route(&mut self) {
         let Ok(found) = self.client.gateway_routes(self.wanted.container).await else {
             return;
@@ -294,7 +294,7 @@ impl<'a> Attachment<'a> {
             dns: self.network.dns.filter(|_| self.wanted.dns),
             bandwidth: self.bandwidth(is_new)?,
             routes,
-            // Whoever looks after containers that are gone sees by this that one is not.
+            // The cleanup of dead containers uses this note to see that the container still exists.
             note: container.to_string(),
             reflect: self.wanted.reflect,
         })
@@ -310,7 +310,7 @@ impl<'a> Attachment<'a> {
         }
     }
 
-    /// Registers all names for these addresses at once; what came of each.
+    /// Registers all names for these addresses concurrently; returns each result.
     async fn register(&self, addresses: &[Cidr]) -> Vec<(String, Result<(), CallError>)> {
         if self.network.domain.is_none() || !self.wanted.dns || addresses.is_empty() {
             return Vec::new();
@@ -330,7 +330,7 @@ impl<'a> Attachment<'a> {
         join_all(names.into_iter().map(one)).await
     }
 
-    /// What the container is called already: that holds for a further address, too.
+    /// The container's existing names, which also apply to an additional address.
     async fn present_names(&self) -> Vec<String> {
         let report = match self.obtained.held_any() {
             true => self.client.status().await.ok(),
@@ -342,8 +342,8 @@ impl<'a> Attachment<'a> {
         names.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Takes back what was made, and nothing that was there before. Each step is tried whatever came of the others;
-    /// what is left over for want of a router shows in `weft status ipam`.
+    /// Rolls back this attachment's changes and nothing else. Every step is attempted even if others fail; anything
+    /// left over because the router was down shows in `weft status ipam`.
     pub(crate) async fn undo(&self) {
         let (wanted, container) = (&self.wanted, self.wanted.container);
         let fresh = self.obtained.fresh();
@@ -365,7 +365,7 @@ impl<'a> Attachment<'a> {
     }
 }
 
-/// Has the host be in a network for a container; answers whether the container was not there before.
+/// Joins the host to a network for a container; returns whether the container is new to it.
 async fn join(
     client: &Client,
     key: &NetworkKey,
@@ -407,7 +407,7 @@ fn free_subnet(taken: &[Cidr]) -> Cidr {
     subnets.find(free).unwrap_or_else(|| subnet(50))
 }
 
-/// Never ends without a limit; else says what the limit was when it is over.
+/// Waits for the timeout and returns it; without one, waits forever.
 async fn at_most(timeout: Option<Duration>) -> Duration {
     match timeout {
         Some(timeout) => {

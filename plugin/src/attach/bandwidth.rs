@@ -1,4 +1,4 @@
-//! Rates as people write them.
+//! Parses human-readable rates.
 
 use super::AttachError;
 

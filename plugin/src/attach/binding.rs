@@ -1,8 +1,7 @@
 //! Registers a container's MAC and addresses with the router before the interface exists, so that other hosts know
 //! where the container is when its first frame arrives.
 //!
-//! A router that does not take it is no reason not to attach a container: it is reached all the same, once
-//! it has spoken.
+//! If the router rejects the binding, the container is still attached: it becomes reachable once it has sent a frame.
 
 use std::net::IpAddr;
 
@@ -38,7 +37,7 @@ pub(crate) async fn register_binding(client: &Client, binding: &Bind) -> Option<
     ))
 }
 
-/// A MAC nobody else has: 46 random bits, and the two that say "no factory's" and "no group".
+/// A unique MAC: 46 random bits, locally administered and unicast.
 fn draw_mac() -> Result<MacAddr, getrandom::Error> {
     let mut bytes = [0; 6];
     getrandom::fill(&mut bytes)?;

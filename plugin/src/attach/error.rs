@@ -1,4 +1,4 @@
-//! Why a container is not attached, with what to do about it.
+//! Attach errors and their remedies.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,18 +31,18 @@ pub enum AttachError {
     /// A network namespace, the host's or the container's, cannot be looked at.
     #[error("cannot look at a network namespace: {0}")]
     Namespace(#[source] io::Error),
-    /// The router refused, or is not there.
+    /// The router refused, or is not running.
     #[error("{0}")]
     Call(#[from] CallError),
-    /// It would be there before the policies that are about it.
+    /// The policies that select it could not be enforced first.
     #[error("cannot attach a container that policies select: {0}")]
     Policies(#[source] CallError),
-    /// Its interface has the labels that Docker tells.
+    /// Its interface takes its labels from Docker.
     #[error(
         "{0} is on a network of Docker's, where policies select it by the labels it was started with: use `docker run --label`"
     )]
     LabelledByDocker(Target),
-    /// Its label says no bandwidth.
+    /// Its bandwidth label is invalid.
     #[error("{0:?} is not a bandwidth: give bits per second, such as 500k, 50M or 1G; at least 8k")]
     Bandwidth(String),
     /// There is no address for it.
@@ -54,7 +54,7 @@ pub enum AttachError {
     /// There is no MAC for it.
     #[error("the system gives no random numbers: {0}")]
     Random(#[from] getrandom::Error),
-    /// The name is not taken.
+    /// The name could not be registered.
     #[error("the name {name} is not registered: {source}")]
     Name {
         /// The name.
@@ -62,10 +62,10 @@ pub enum AttachError {
         /// What the router says.
         source: CallError,
     },
-    /// A name was asked for where there are none.
+    /// A name was requested, but DNS is off.
     #[error("the name {0} cannot be registered: DNS is switched off")]
     NoDns(String),
-    /// It would not know by which of two interfaces to reach others.
+    /// Two of its interfaces would be in the same subnet.
     #[error(
         "{wanted} and its interface {ifname} on another network are in one subnet, so it could reach only one of them: choose another subnet, as in `net:{free}`"
     )]
@@ -77,7 +77,7 @@ pub enum AttachError {
         /// A subnet that would do.
         free: Cidr,
     },
-    /// Somebody pressed Ctrl-C.
+    /// The user pressed Ctrl-C.
     #[error("interrupted: nothing was attached")]
     Interrupted,
     /// There was no address in time.

@@ -1,14 +1,13 @@
-//! What the two ends of a container's interface are called.
+//! Names for the two ends of a container's interface.
 
 use weft_api::ContainerId;
 use weft_wire::NetworkKey;
 
 /// The name of the host's end of a container's interface: 15 bytes, what Linux allows at most.
 ///
-/// The namespace's number is in it, because the kernel removes the interfaces of a namespace some time
-/// after it ended: one made anew under the same id must not meet the old name. 36 bits of a hash:
-/// two among a thousand containers of one host are the same with a chance of one in 10⁵, and then
-/// attaching says that the link exists.
+/// The hash includes the namespace's inode, because the kernel removes a dead namespace's interfaces after a delay, and
+/// a new namespace with the same id must not reuse the old name. With 36 bits, the chance of a collision among a
+/// thousand containers on one host is one in 10⁵; attaching then reports that the link exists.
 pub(crate) fn host_ifname(id: &ContainerId, network: &NetworkKey, inode: u64) -> String {
     let bytes = id.as_str().bytes().chain(inode.to_be_bytes());
     let of_network = match network {

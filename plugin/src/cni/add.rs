@@ -1,4 +1,4 @@
-//! `ADD` and `CHECK`: an interface for a container, and whether it is as it was made.
+//! `ADD` creates a container's interface; `CHECK` verifies that it is unchanged.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -138,7 +138,7 @@ fn wanted_routes(config: &Config, addresses: &[Cidr]) -> Vec<Route> {
     wanted
 }
 
-/// Has the host forward packets, without which it is no gateway.
+/// Enables IP forwarding, which a gateway needs.
 fn forward() {
     switch_on(
         &["ipv4/ip_forward", "ipv6/conf/all/forwarding"],
@@ -146,8 +146,8 @@ fn forward() {
     );
 }
 
-/// Has the kernel show frames between containers to the packet filter. Else the answer to a container that asked a
-/// service would come from an address that it never asked.
+/// Passes bridged frames through the packet filter. Otherwise a container that calls a service would get the reply from
+/// an address it never contacted.
 fn show_frames() {
     let switches = [
         "bridge/bridge-nf-call-iptables",

@@ -1,4 +1,4 @@
-//! What a container engine reads: the result of `ADD`.
+//! The result of `ADD`, as returned to the container engine.
 
 use std::net::IpAddr;
 
@@ -19,7 +19,7 @@ pub(super) struct Answer {
     /// The host's end.
     pub(super) port: String,
     pub(super) addresses: Vec<Cidr>,
-    /// Subnets, and the way there.
+    /// Subnets and their next hops.
     pub(super) routes: Vec<(Cidr, IpAddr)>,
     /// The resolver, and the domain of the names it knows.
     pub(super) dns: Option<(IpAddr, String)>,
@@ -65,7 +65,7 @@ impl Answer {
         result.to_string()
     }
 
-    /// The way out for an address.
+    /// The gateway for an address.
     pub(super) fn gateway(&self, of: &Cidr) -> Option<IpAddr> {
         let mut gateways = self.routes.iter().map(|(_, gateway)| *gateway);
         gateways.find(|gateway| gateway.is_ipv4() == of.addr().is_ipv4())

@@ -1,4 +1,4 @@
-//! What a container engine says: the environment, and the network's configuration on standard input.
+//! Input from the container engine: the environment, and the network configuration on standard input.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -16,7 +16,7 @@ use super::PREFIX;
 use super::failure::Failure;
 use crate::AddressSpec;
 
-/// The versions of the specification that are spoken.
+/// The supported versions of the specification.
 pub(super) const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 
 /// The network's configuration.
@@ -32,10 +32,10 @@ pub(super) struct Config {
     /// The router's control socket.
     #[serde(default = "default_socket")]
     pub(super) socket: PathBuf,
-    /// Whether the host is the containers' way to the rest of the world.
+    /// Whether the host is the containers' default gateway.
     #[serde(default)]
     pub(super) is_default_gateway: bool,
-    /// Whether what leaves that way has the host's address.
+    /// Whether traffic leaving through the host is masqueraded.
     #[serde(default)]
     pub(super) ip_masq: bool,
     /// Whether containers reach each other at addresses of services, which the host translates.
@@ -219,7 +219,7 @@ impl Config {
         names
     }
 
-    /// What an engine says of a pod: its namespace, and by which name and uid the router finds the rest.
+    /// A pod's labels from the engine: its namespace, and the name and uid by which the router looks up the rest.
     pub(super) fn labels(&self, call: &Call) -> Option<BTreeMap<String, String>> {
         call.args.get("K8S_POD_NAMESPACE")?;
         let labels = [

@@ -1,7 +1,7 @@
-//! `DEL` and `GC`: what containers had, given back.
+//! `DEL` and `GC`: release containers' resources.
 //!
-//! An engine gives up on a container whose `DEL` fails, or tries it for ever. So it never does: if the router is away, a
-//! file remembers whose addresses are to be freed, and the next call frees them.
+//! If `DEL` fails, an engine either abandons the container or retries forever, so it never fails. If the router is
+//! down, a file records whose addresses to free, and the next call frees them.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use super::config::{Call, Config};
 use super::failure::Failure;
 use super::{PREFIX, note};
 
-/// Takes a container off the network, whatever is left of it.
+/// Detaches a container, or what remains of it.
 pub(super) async fn del(client: &Client, call: &Call) {
     let ns = call.netns.as_ref().and_then(|path| NetNs::open(path).ok());
     if let Some(ns) = ns
@@ -27,7 +27,7 @@ pub(super) async fn del(client: &Client, call: &Call) {
     }
 }
 
-/// Frees all that an attachment held; whether the router could be told.
+/// Frees everything an attachment held; returns whether the router was reachable.
 async fn free(client: &Client, id: &ContainerId) -> bool {
     let names = RemoveNames {
         container: Some(id.clone()),
@@ -45,7 +45,7 @@ async fn free(client: &Client, id: &ContainerId) -> bool {
     }
 }
 
-/// Frees what no container has any more, as the engine says.
+/// Frees attachments that the engine no longer lists.
 pub(super) async fn collect(client: &Client, config: &Config) -> Result<(), Failure> {
     free_leftovers(client).await;
     let Some(valid) = config.valid() else {

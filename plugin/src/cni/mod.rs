@@ -4,11 +4,11 @@
 //!   CNI_COMMAND=ADD … weft-cni < network.conf        the specification, 0.3.0 to 1.1.0
 //! ```
 //!
-//! `config` is what the caller says, `answer` what it reads; `add` makes an interface, `del` takes it back and
-//! looks after what is left over; `netavark` has podman's words for the same. The program is `weft` itself under the name [`NAME`].
+//! `config` parses the input and `answer` builds the output; `add` creates an interface, `del` removes it and cleans
+//! up; `netavark` does the same for podman's protocol. The program is `weft` itself, named [`NAME`].
 //!
-//! Invariants: an `ADD` that fails leaves nothing; a `DEL` succeeds whatever is there, and what the router could not be
-//! told of is told with the next call.
+//! Invariants: a failed `ADD` leaves nothing behind; `DEL` always succeeds, and updates that did not reach the router
+//! are sent with the next call.
 
 mod add;
 mod answer;
@@ -31,14 +31,14 @@ use failure::Failure;
 
 /// What the program is called as a plugin.
 pub const NAME: &str = "weft-cni";
-/// What ids of attachments begin with, so that nobody takes them for containers of Docker's.
+/// The prefix of attachment ids, which distinguishes them from Docker's container ids.
 pub(crate) const PREFIX: &str = "cni:";
 /// The longest configuration that is read, in bytes.
 const MAX_CONFIG: u64 = 1 << 20;
-/// How long there may be no address for a container.
+/// How long to wait for a container's address.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Does what the environment and standard input say, and prints the answer.
+/// Runs the command given by the environment and standard input, and prints the result.
 pub fn run() -> ExitCode {
     // A container waits for this. Where many start at once, it would wait for the start of all others, too.
     let _ = weft_net::priority::raise();
@@ -51,7 +51,7 @@ pub fn run() -> ExitCode {
         Ok(answer) => (answer, ExitCode::SUCCESS),
         Err(failure) => (failure.json(&version_of(&text)), ExitCode::FAILURE),
     };
-    // Who went away without waiting for the answer knows that.
+    // A write fails only if the caller has stopped waiting.
     let _ = writeln!(std::io::stdout(), "{printed}");
     code
 }
@@ -91,6 +91,6 @@ async fn answer_to(text: &str) -> Result<String, Failure> {
 
 /// Says what went wrong beside the answer; engines log it.
 fn note(text: &str) {
-    // Nobody can be told that nobody can be told.
+    // There is nowhere to report a failure to write.
     let _ = writeln!(std::io::stderr(), "weft: {text}");
 }

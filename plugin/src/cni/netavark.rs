@@ -4,7 +4,7 @@
 //!   weft create | setup NETNS | teardown NETNS | info      JSON on standard input and output
 //! ```
 //!
-//! It says the same as CNI in other words.
+//! The protocol carries the same information as CNI in another format.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -24,7 +24,7 @@ use super::config::{Call, Config};
 use super::{add, del};
 use crate::network::NetworkOptions;
 
-/// The longest question that is read, in bytes.
+/// Maximum request size in bytes.
 const MAX_QUESTION: u64 = 1 << 20;
 
 /// A container to set up or to tear down.
@@ -59,7 +59,7 @@ struct Options {
     static_mac: Option<String>,
 }
 
-/// Answers netavark if these words are a call of its; `weft setup docker` and the like are not.
+/// Handles a netavark call, if the arguments are one; `weft setup docker` and the like are not.
 pub fn called(words: &[OsString]) -> Option<ExitCode> {
     let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).collect();
     let answer = match words.as_slice() {
@@ -78,7 +78,7 @@ pub fn called(words: &[OsString]) -> Option<ExitCode> {
         Ok(answer) => (answer, ExitCode::SUCCESS),
         Err(why) => (json!({ "error": why.to_string() }), ExitCode::FAILURE),
     };
-    // Who went away without waiting for the answer knows that.
+    // A write fails only if the caller has stopped waiting.
     let _ = writeln!(io::stdout(), "{printed}");
     Some(code)
 }
@@ -103,7 +103,7 @@ fn create(text: &str) -> anyhow::Result<Value> {
     Ok(network)
 }
 
-/// Refuses what podman offers for its own networks, and would seem to have been done.
+/// Rejects options for podman's own networks, which would otherwise appear to have been applied.
 fn refuse_unknown(network: &Value) -> anyhow::Result<()> {
     let options = network["options"].as_object().into_iter().flatten();
     let options = options.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
@@ -165,7 +165,7 @@ fn teardown(text: &str, netns: &str) -> anyhow::Result<Value> {
 }
 
 impl Question {
-    /// The same as a CNI plugin would be told it.
+    /// Converts the request to its CNI equivalent.
     fn in_words_of_cni(self, netns: &str) -> anyhow::Result<(Config, Call)> {
         let config = Config::parse(&self.config())?;
         let ifname = self.network_options.interface_name;

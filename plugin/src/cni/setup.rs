@@ -1,4 +1,4 @@
-//! Making the plugin known to what runs containers on this host: the program among the plugins, and a network of weft's.
+//! Installs the plugin for this host's container engines: the program and a weft network configuration.
 
 use std::env;
 use std::fs::{self, File, Permissions};
@@ -23,7 +23,7 @@ const CONF: &str = "10-weft.conflist";
 /// Where Debian has the plugins that every engine brings.
 const DEBIAN_BIN_DIR: &str = "/usr/lib/cni";
 
-/// Puts plugin and network in place; answers what was written.
+/// Installs the plugin and the network configuration; returns the paths written.
 ///
 /// # Errors
 /// A directory or file cannot be made.
@@ -32,8 +32,8 @@ pub fn install(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     Ok([program, describe(conf, has_portmap(bin), false)?])
 }
 
-/// The same on a node of Kubernetes, whose directories these are though we may run in a container: the program is
-/// copied. The network comes last, for with it pods begin to start.
+/// The same for a Kubernetes node. The directories are the node's and we may be in a container, so the program is
+/// copied. The network configuration comes last, because pods start as soon as it exists.
 ///
 /// # Errors
 /// A directory or file cannot be made.
@@ -45,7 +45,7 @@ pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     Ok([program, describe(conf, has_portmap(bin), true)?])
 }
 
-/// Whether ports of the host can be had, which another plugin sees to.
+/// Whether the `portmap` plugin, which provides host ports, is installed.
 pub fn has_portmap(bin: &Path) -> bool {
     let mut dirs = [bin, Path::new(DEBIAN_BIN_DIR)].into_iter();
     dirs.any(|dir| dir.join("portmap").exists())
@@ -67,7 +67,7 @@ fn describe(conf: &Path, has_portmap: bool, is_node: bool) -> io::Result<PathBuf
     Ok(network)
 }
 
-/// Replaces a file as a whole: whoever opens it finds the old one or the new one, also after a power cut.
+/// Replaces a file atomically: readers see the old or the new one, even after a power cut.
 pub(crate) fn replace(
     path: &Path,
     mode: u32,
@@ -81,7 +81,7 @@ pub(crate) fn replace(
     })
 }
 
-/// Has this program found in a directory by another name, in place of a link that was there; answers where that is.
+/// Links this program into a directory under another name, replacing any existing link; returns the link's path.
 ///
 /// # Errors
 /// There is something else, or the directory or the link cannot be made.
@@ -94,7 +94,7 @@ pub fn link(dir: &Path, name: &str) -> io::Result<PathBuf> {
     Ok(link)
 }
 
-/// Takes it away again.
+/// Removes that link.
 ///
 /// # Errors
 /// There is no link but something else, such as the program itself, or it cannot be removed.
@@ -112,7 +112,7 @@ pub fn unlink(dir: &Path, name: &str) -> io::Result<()> {
     files::remove_if_present(&path)
 }
 
-/// Takes them away again.
+/// Removes the plugin and the network configuration.
 ///
 /// # Errors
 /// A file cannot be removed.

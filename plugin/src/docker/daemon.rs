@@ -1,4 +1,4 @@
-//! The way to dockerd: one connection for each request.
+//! The transport to dockerd: one connection per request.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -111,7 +111,7 @@ impl std::fmt::Display for Daemon {
     }
 }
 
-/// What is wrong where nobody opens.
+/// Explains a failure to connect.
 fn unreachable(daemon: &Daemon, source: &io::Error) -> String {
     let kind = source.kind();
     if matches!(kind, ErrorKind::NotFound | ErrorKind::ConnectionRefused) {

@@ -1,4 +1,4 @@
-//! What Docker calls a container, as far as somebody chose it.
+//! A container's Docker names, excluding generated ones.
 
 use std::collections::BTreeMap;
 

@@ -132,8 +132,8 @@ impl Docker {
         Ok(made.id)
     }
 
-    /// Has containers that are stopped, and were on a network of this name that is gone, start on this one.
-    /// Docker knows the network by its id, and they would not start at all. Their names come back.
+    /// Moves stopped containers from a deleted network of this name to the new one, and returns their names. Docker
+    /// refers to networks by id, so they would otherwise fail to start.
     pub async fn reconnect(&self, name: &str, id: &str) -> Result<Vec<String>, DockerError> {
         let mut moved = Vec::new();
         for summary in self.list("network", name).await? {

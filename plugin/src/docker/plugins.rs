@@ -26,7 +26,7 @@ impl Docker {
         Ok(create.tar(archive).timeout(CREATE_TIMEOUT).run().await?)
     }
 
-    /// Has Docker run a plugin.
+    /// Enables a plugin.
     ///
     /// # Errors
     /// The daemon does not answer, or the plugin does not come up.
@@ -39,7 +39,7 @@ impl Docker {
         Ok(self.post(&path).run().await?)
     }
 
-    /// Has Docker end a plugin.
+    /// Disables a plugin.
     ///
     /// # Errors
     /// The daemon does not answer, or networks use the plugin.
@@ -60,7 +60,7 @@ impl Docker {
         }
     }
 
-    /// Has Docker forget a plugin that does not run.
+    /// Removes a disabled plugin.
     pub async fn remove_plugin(&self, name: &str) -> Result<(), DockerError> {
         let path = format!("/plugins/{}", escape(name));
         Ok(self.delete(&path).run().await?)

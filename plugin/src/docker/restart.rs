@@ -1,22 +1,22 @@
-//! Containers that should run again and do not, because weft was not ready when Docker started them.
+//! Containers that failed to restart because weft was not ready when Docker started them.
 //!
-//! Docker tries that once, whatever the restart policy says: it only follows a container that ran.
+//! Docker tries only once, whatever the restart policy: the policy applies only after a successful start.
 
 use super::model::ContainerDetails;
 use super::{DaemonError, Docker, DockerError, escape};
 
-/// What stands in Docker's reason if weft kept a container from starting: how our errors begin, and what
-/// Docker says when there is no plugin, or none that answers.
+/// Substrings of Docker's error that show weft prevented a start: our error prefix, and Docker's messages for a missing
+/// or unresponsive plugin.
 const OUR_WORDS: [&str; 3] = ["weft: ", "plugin \"weft\" not found", "plugins%2Fweft.sock"];
 /// What stands before our errors if Docker puts its own words there.
 const BEFORE_OURS: &str = ": ";
-/// How the time begins that stands for none.
+/// The prefix of the zero timestamp.
 const NEVER: &str = "0001-01-01";
 /// The restart policies by which Docker starts a container again.
 pub(super) const RESTARTING: [&str; 3] = ["always", "unless-stopped", "on-failure"];
 
 impl DockerError {
-    /// Whether Docker itself refuses, which it will do again, and not weft's plugin, which may be waiting for the router.
+    /// Whether Docker itself refused, and will again, as opposed to weft's plugin, which may be waiting for the router.
     pub(crate) fn is_refusal(&self) -> bool {
         let Self::Api(DaemonError::Refused { message, .. }) = self else {
             return false;
@@ -30,12 +30,12 @@ impl DockerError {
 }
 
 impl Docker {
-    /// Containers that Docker gave up to start because of weft, though they are to run again by their restart
-    /// policy: ids and names. `network` is what Docker's network for weft is called. One that never ran, or was stopped, has no such reason.
+    /// Ids and names of containers that should restart but that Docker failed to start because of weft. `network` names
+    /// Docker's weft network. Containers that never ran or were stopped have no such error.
     pub async fn given_up(&self, network: &str) -> Result<Vec<(String, String)>, DockerError> {
         let mut found = Vec::new();
         for summary in self.list("status", "exited").await? {
-            // Docker leaves no container that it could not start with the code of success.
+            // A container that Docker failed to start never has exit code 0.
             let well = summary.status.contains("(0)");
             let Some(id) = summary.id.filter(|_| !well) else {
                 continue;

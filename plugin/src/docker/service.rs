@@ -99,7 +99,7 @@ impl Docker {
         }))
     }
 
-    /// Says when Docker starts a container by itself, as [`Service::restart`] has it.
+    /// Sets a container's restart policy, in the form of [`Service::restart`].
     ///
     /// # Errors
     /// The daemon does not answer, or there is no such container.
@@ -112,7 +112,7 @@ impl Docker {
         Ok(self.post(&path).json(&change).run().await?)
     }
 
-    /// Ends a container, by force if it takes longer than so many seconds.
+    /// Stops a container, and kills it after `seconds`.
     ///
     /// # Errors
     /// The daemon does not answer, or there is no such container.

@@ -1,5 +1,5 @@
-//! Containers on Docker's networks whose driver was another one until now: Weave Net's, whose networks this plugin
-//! serves where it is called so.
+//! Adopts containers on Docker networks that used Weave Net's driver, which this plugin replaces when it runs under
+//! that name.
 
 use weft_api::{Cidr, Client};
 use weft_net::Netlink;

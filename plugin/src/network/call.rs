@@ -1,4 +1,4 @@
-//! From a path and a body to an answer: which call it is, its deadline, and the form of errors.
+//! Turns a request's path and body into a response: dispatch, deadline and error format.
 
 use std::sync::atomic::Ordering;
 
@@ -55,7 +55,7 @@ impl Plugin {
             "NetworkDriver.Leave" | "NetworkDriver.DeleteEndpoint" => {
                 self.remove_endpoint(&read(body)?).await?;
             }
-            // Of ports dockerd's own gateway bridge takes care; of other nodes the router knows.
+            // dockerd's gateway bridge handles ports, and the router already knows the other nodes.
             "NetworkDriver.FreeNetwork"
             | "NetworkDriver.ProgramExternalConnectivity"
             | "NetworkDriver.RevokeExternalConnectivity"

@@ -1,10 +1,10 @@
-//! Docker's network `weft`, or `weave` where weft is called so, which is there without anybody asking for it.
+//! The Docker network that is created automatically: `weft`, or `weave` if weft runs under that name.
 //!
-//! There is one of that name, and it has the router's default subnet. Docker is told which that is: one that
-//! it chose itself it would not take where the host has a route to it or a name server in it.
+//! Only one network has that name, and it uses the router's default subnet. The subnet is passed explicitly: Docker
+//! rejects an automatically chosen one if the host has a route to it or a name server in it.
 //!
-//! Invariant: what may be somebody else's stays: a network of another driver, one made with options of its
-//! own, one that a container is on.
+//! Invariant: a network that may belong to someone else is kept: one with another driver, custom options, or a
+//! container.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub const DOCKER_NETWORK: &str = "weft";
 /// How long Docker may take to remove a network.
 const REMOVING: Duration = Duration::from_secs(10);
 
-/// Whether what is wrong with it passes by itself.
+/// Whether the error is transient.
 pub(super) fn passes(trouble: &anyhow::Error) -> bool {
     match trouble.downcast_ref::<DockerError>() {
         Some(error) => !error.is_refusal(),
@@ -63,7 +63,7 @@ impl Candidate {
     }
 }
 
-/// Makes the network of this name if there is none, and removes what is too much.
+/// Creates the network of this name if it is missing, and removes surplus ones.
 pub(super) async fn put_right(docker: &Docker, router: &Client, name: &str) -> anyhow::Result<()> {
     let mut subnets = router.network().await?.default_subnets();
     let subnet = subnets.find(|subnet| subnet.addr().is_ipv4());
@@ -88,7 +88,7 @@ pub(super) async fn put_right(docker: &Docker, router: &Client, name: &str) -> a
     for one in ours {
         if one.may_go() && (!left.is_empty() || one.subnet != wanted) {
             docker.remove_network(&one.id).await?;
-            info!(id = one.id, "Docker had a network {name} too much");
+            info!(id = one.id, "removed a surplus Docker network {name}");
         } else {
             left.push(one);
         }
@@ -118,13 +118,13 @@ pub(super) async fn put_right(docker: &Docker, router: &Client, name: &str) -> a
     for container in docker.reconnect(name, &id).await? {
         info!(
             container,
-            "the network it was on is gone: it will start on the new one"
+            "the container's network was removed: it will start on the new one"
         );
     }
     Ok(())
 }
 
-/// Has Docker forget all networks of that name, as far as they are this plugin's.
+/// Removes all networks of that name that belong to this plugin.
 ///
 /// # Errors
 /// Docker does not answer in time, or refuses: containers are on the network.

@@ -1,7 +1,7 @@
 //! The network driver: networks, endpoints, and what a container's interface is like.
 //!
-//! A container's MAC is made from its IPv4 address. So a container that comes back with its address
-//! is reached by neighbours that still know the old one's MAC.
+//! A container's MAC is derived from its IPv4 address, so neighbours with a cached entry still reach a container that
+//! comes back with the same address.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -75,8 +75,8 @@ impl Plugin {
         Ok(())
     }
 
-    /// What a network of Docker's is to the router. That it is not known must not lead to the default
-    /// network: its containers would be where they should not.
+    /// The router's network for a Docker network. An unknown one must not fall back to the default network, or its
+    /// containers would join the wrong one.
     async fn network_of(&self, network: &str) -> Result<UsedNetwork, PluginError> {
         let router = self.router().await?;
         let used = router.networks_of(&user(network, self.role)?).await?;
@@ -103,7 +103,7 @@ impl Plugin {
         if let Some(note) = register_binding(&self.router, &binding).await {
             warn!(endpoint = asked.endpoint, "{note}");
         }
-        // Docker tells what its labels are once it runs; until then every policy isolates it.
+        // Docker reports the labels only once the container runs; until then every policy isolates it.
         router.set_labels(&binding.container, None, None).await?;
         ends.make(&network.bridge, network.mtu, mac, &addresses)
             .await?;
@@ -145,7 +145,7 @@ impl Plugin {
         let told = async { Ok::<_, PluginError>(self.router().await?.unbind(&holder).await?) };
         if let Err(error) = told.await {
             // The router finds out by itself that the interface is gone.
-            debug!(endpoint = gone.endpoint, %error, "the router could not be told that the endpoint was removed");
+            debug!(endpoint = gone.endpoint, %error, "cannot notify the router that the endpoint was removed");
         }
         Ok(())
     }

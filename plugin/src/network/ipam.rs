@@ -1,13 +1,11 @@
 //! The IPAM driver: subnets and addresses for Docker's networks, out of the router's ring.
 //!
-//! Each address is held in the ring under an id made for it alone (`docker:` and a random number), so
-//! that two requests never share one, and dockerd, which knows an address only by itself when it gives
-//! it back, is understood by looking its holder up.
+//! Each address is held in the ring under its own id (`docker:` and a random number), so two requests never share one.
+//! dockerd releases an address without naming an id, so the holder is looked up by address.
 //!
-//! A network's gateway is no address of the ring unless somebody chose one. dockerd insists on one, but nothing
-//! goes through it; it gets the subnet's own first address, which no container has, the same on every
-//! host and without asking anybody.
-//! IPv4 and IPv6 are alike in all of this.
+//! A network's gateway is not allocated from the ring unless the user chose one. dockerd requires a gateway, but no
+//! traffic uses it, so it gets the subnet's first address: no container has that, and it is the same on every host
+//! without coordination. All of this applies to both IPv4 and IPv6.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -99,8 +97,8 @@ impl Plugin {
         Ok(())
     }
 
-    /// Any free address of a pool. That there is such a pool is said with each address, not when Docker
-    /// asks for the pool: dockerd does that at its start too, when the router may be away.
+    /// Allocates any free address of a pool. The pool is declared with each address rather than when Docker requests
+    /// it, because dockerd also does that at startup, when the router may be down.
     async fn allocate(&self, pool: &Pool) -> Result<IpAddr, PluginError> {
         let router = self.router().await?;
         let holder = Holder::new(router, prefix(pool, false))?;
@@ -143,7 +141,7 @@ impl Plugin {
                 status: 409,
                 refusal,
             }) if shared => {
-                info!(%addr, why = refusal.error, "set aside already");
+                info!(%addr, why = refusal.error, "the address is already reserved");
             }
             Err(error) => return Err(error.into()),
         }
@@ -156,9 +154,9 @@ impl Plugin {
         self.role == Role::Swarm && pool.space == Space::Local
     }
 
-    /// The default subnet, for a network without one of its own. Docker asks again, without end, where it does
-    /// not take the answer, and releases none before it is content: so it is not told the same twice. Other
-    /// networks that are just being made are waited for.
+    /// The default subnet, for a network without its own. If Docker rejects an answer it asks again indefinitely and
+    /// releases nothing until satisfied, so the same subnet is never offered twice. Waits for other networks that are
+    /// being created.
     async fn choose_subnet(&self, space: Space, v6: bool) -> Result<Cidr, PluginError> {
         let subnet = self.default_subnet(v6).await?;
         // A swarm's manager asks once.
@@ -214,7 +212,7 @@ impl Plugin {
     }
 }
 
-/// What the id begins with under which an address of a pool is held.
+/// The prefix of the holder ids for a pool's addresses.
 const fn prefix(pool: &Pool, shared: bool) -> &'static str {
     match pool.space {
         Space::Global => SWARM_PREFIX,
@@ -229,8 +227,8 @@ fn is_ours(id: &ContainerId) -> bool {
     ours.iter().any(|prefix| id.as_str().starts_with(prefix))
 }
 
-/// A new id to hold an address under. Unless it is kept, whatever was given to it meanwhile is freed:
-/// also if the call's time is up while the router is still at it.
+/// A new holder id. Unless it is kept, any address given to it is freed, even if the call times out while the router is
+/// still allocating.
 pub(super) struct Holder<'a> {
     pub(super) id: ContainerId,
     router: &'a Client,

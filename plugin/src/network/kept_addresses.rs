@@ -1,14 +1,14 @@
 //! Addresses that are kept for containers that restart.
 //!
-//! dockerd gives every address back when it ends, and also, after a crash or a loss of power, when it
-//! starts; then it asks for others for the containers it starts anew. Where several hosts come up one by one
-//! there may be no others yet: a router alone gives out nothing new. So what dockerd gives back while it does
-//! not serve its API, or while there is nothing else to be had, stays held, and is given out again first.
+//! dockerd releases every address when it stops, and at startup after a crash or power loss; it then requests new ones
+//! for the containers it restarts. If hosts come up one by one, none may be available yet, since a lone router
+//! allocates nothing new. So an address released while dockerd is not serving its API, or while no other is available,
+//! stays held and is reused first.
 //!
-//! dockerd does not say for which container it asks. One that is alone on its network has its address again;
-//! several may have each other's.
+//! dockerd does not say which container a request is for. A container alone on its network gets its address back;
+//! several may swap theirs.
 //!
-//! What nobody comes back for is freed as all that is left over, see [`super::upkeep`].
+//! Unclaimed addresses are freed like other leftovers, see [`super::upkeep`].
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,12 +31,12 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Whether Docker is running.
 #[derive(Debug, Clone, Default)]
 pub(super) enum Daemon {
-    /// Nobody looks after that.
+    /// Docker is not being monitored.
     #[default]
     Unknown,
-    /// It serves nobody: it is not there, or starts its containers.
+    /// It is not serving: it is down, or starting its containers.
     Away,
-    /// It was there when we looked last, and may be ending.
+    /// It was up at the last check, but may be stopping.
     There(Arc<Docker>),
 }
 
@@ -48,7 +48,7 @@ pub(super) struct KeptAddresses {
     left: AtomicBool,
     /// Under which ids addresses are on their way to an interface, and since when.
     underway: Mutex<BTreeMap<ContainerId, Instant>>,
-    /// Calls that look for such addresses take turns: one must not miss what the other is just leaving.
+    /// Serialises searches for such addresses, so that one call does not miss an address that another is releasing.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -136,7 +136,7 @@ impl Plugin {
             return Ok(None);
         }
         let router = self.router().await?;
-        // In this order: an interface made meanwhile is of an address not seen yet.
+        // The order matters: an interface created meanwhile belongs to an address not yet seen.
         let report = router.status().await?;
         let used = addresses_in_use().await?;
         let is_left = |held: &&Holder| {
@@ -144,7 +144,7 @@ impl Plugin {
             ours && !used.contains(&held.cidr.addr())
         };
         for held in report.holders().filter(is_left) {
-            // There may be more where this one is from.
+            // There may be more such addresses.
             self.kept_addresses.look_again();
             let addr = held.cidr.addr();
             let fits = wanted.map_or(pool.range.contains(addr), |wanted| wanted == addr);

@@ -1,9 +1,9 @@
 //! Keeps the router's list of Docker's networks correct.
 //!
-//! The plugin tells the router of a network when Docker makes or removes it. If one of the two was away,
-//! or lost what it knew, the account is wrong: then what Docker has and the router does not know is told
-//! again, and what Docker does not have is withdrawn. A network is in Docker's list only some time after it
-//! was made, so one is withdrawn when it was missing twice, a minute apart.
+//! The plugin notifies the router when Docker creates or removes a network. If either was down or lost its state, the
+//! list is wrong: networks unknown to the router are then registered again, and those that Docker lacks are withdrawn.
+//! Docker lists a new network only after a delay, so a network is withdrawn only after it is missing in two checks a
+//! minute apart.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ pub(super) async fn look(
     let default = router.network().await?;
     let mut there = BTreeSet::new();
     let mut networks = docker.networks(is_our_driver).await?;
-    // Those of a swarm, which a manager lists wherever they are, the plugin that Docker itself runs looks after.
+    // Swarm networks, which a manager lists wherever they are, are handled by the managed plugin.
     networks.retain(|network| network.scope != "swarm");
     for network in networks {
         let Ok(id) = user(&network.id, Role::Host) else {
@@ -37,7 +37,7 @@ pub(super) async fn look(
                 Ok(()) => {
                     info!(network = %id, "a Docker network was registered with the router again")
                 }
-                Err(error) => warn!(network = %id, %error, "a network of Docker's is not on weft"),
+                Err(error) => warn!(network = %id, %error, "cannot register a Docker network"),
             }
         }
         there.insert(id);
@@ -50,7 +50,7 @@ pub(super) async fn look(
             left.insert(id);
             continue;
         }
-        info!(network = %id, "Docker does not have this network any more");
+        info!(network = %id, "the Docker network no longer exists");
         for used in router.networks_of(&id).await? {
             router.leave_network(&used.network.key, &id).await?;
         }

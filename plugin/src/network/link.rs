@@ -1,12 +1,12 @@
 //! An endpoint's interface: a veth pair made in the host's namespace, one end on the bridge; dockerd
 //! moves the other into the container.
 //!
-//! Both names come from the endpoint's id, so that an end that a crash left is found again. The
-//! host's begins as all host's ends of weft do, so that `weft reset` finds it too.
+//! Both names are derived from the endpoint's id, so an end left behind by a crash can be found. The host's end has
+//! weft's usual prefix, so `weft reset` finds it too.
 //!
-//! The note at the host's end is the endpoint's addresses, and before them, once a container has it, that
-//! container's sandbox: `SANDBOX ADDRESS/N ADDRESS6/N`. That at the container's end says what Docker will give it, so that it
-//! can be put back.
+//! The note on the host's end lists the endpoint's addresses, preceded by the sandbox once a container has joined:
+//! `SANDBOX ADDRESS/N ADDRESS6/N`. The note on the container's end records what Docker will configure, so that it can
+//! be restored.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};

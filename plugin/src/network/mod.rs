@@ -1,8 +1,8 @@
 //! The Docker network plugin: `docker run --net weft`, `docker network create -d weft`.
 //!
-//! dockerd calls us over a unix socket, by the protocol in `protocol`; whoever serves the socket hands each
-//! call to [`Plugin::answer`]. Addresses and names are the router's, which is asked over its API;
-//! interfaces are made here, in the host's namespace, and dockerd moves them into the container.
+//! dockerd calls us over a unix socket, using the protocol in `protocol`; the socket's server passes each call to
+//! [`Plugin::answer`]. Addresses and names come from the router's API. Interfaces are created here, in the host's
+//! namespace, and dockerd moves them into the container.
 //!
 //! ```text
 //!   network create   RequestPool, RequestAddress (gateway, aux addresses), CreateNetwork
@@ -10,14 +10,13 @@
 //!   stop, disconnect Leave, DeleteEndpoint, ReleaseAddress
 //!   network rm       ReleaseAddress..., ReleasePool, DeleteNetwork
 //! ```
-//! dockerd waits for each answer as long as it takes, and a container whose call hangs can never be
-//! removed. So every call has an answer within [`ANSWER_TIMEOUT`], an error with its reason if need be; and since
-//! dockerd makes several calls one after another before it serves anybody, those that follow one to a router
-//! that is stuck have theirs in a tenth of that. Calls
-//! come again after crashes of either side, or in an order nobody meant, so each brings about a state,
-//! whatever was before; what the plugin must know of a pool or an endpoint stands in the ids.
+//! dockerd waits indefinitely for each response, and a container whose call hangs can never be removed. So every call
+//! returns within [`ANSWER_TIMEOUT`], with an explanatory error if necessary. dockerd makes several calls in sequence
+//! before it serves clients, so once the router has timed out, later calls get a tenth of that time. Calls may be
+//! repeated after a crash of either side, or arrive out of order, so each is idempotent, and everything the plugin
+//! needs to know about a pool or endpoint is encoded in the ids.
 //!
-//! Nothing here may ask Docker about the container a call is for: it would wait for itself.
+//! Nothing here may query Docker about the container that a call is for: it would deadlock.
 
 mod adopt;
 mod call;
@@ -58,7 +57,7 @@ pub use upkeep::{READY, keep};
 
 /// How long dockerd waits for an answer at most.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The part of it that a router which let a call wait in vain has to show that it answers again.
+/// After a timeout, the router gets 1/`PART` of that time to show that it responds again.
 const PART: u32 = 10;
 /// What this driver is called, in `docker network create -d weft`: the name of its socket.
 pub const DRIVER: &str = "weft";
@@ -73,7 +72,7 @@ pub fn is_our_driver(name: &str) -> bool {
     name.starts_with(DRIVER) || (!name.contains('/') && leads_to())
 }
 
-/// What the ids begin with under which the router keeps addresses of Docker's networks.
+/// The id prefix under which the router holds addresses of Docker's networks.
 pub const HOLDER_PREFIX: &str = "docker:";
 /// The same for addresses that are set aside in a network and no container's.
 pub const RESERVED_PREFIX: &str = "docker-reserved:";
@@ -81,13 +80,13 @@ pub const RESERVED_PREFIX: &str = "docker-reserved:";
 /// The same for addresses that a swarm's manager has given to tasks, wherever they run.
 pub const SWARM_PREFIX: &str = "docker-swarm:";
 
-/// The plugin. It remembers nothing that a crash could not take.
+/// The plugin. It keeps no state that must survive a crash.
 #[derive(Debug)]
 pub struct Plugin {
     router: Client,
     role: Role,
     time_limit: Duration,
-    /// Whether the last call that wanted the router waited for it in vain.
+    /// Whether the last call to the router timed out.
     silent: AtomicBool,
     /// Pools of networks that are being made: since when. An address that is asked for there is no
     /// container's.
@@ -99,13 +98,13 @@ pub struct Plugin {
 /// An answer to dockerd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// HTTP status. Errors have 200 too: only then dockerd shows their text without ornament.
+    /// HTTP status. Errors use 200 too, because only then does dockerd show their text unchanged.
     pub status: u16,
     /// JSON.
     pub body: Vec<u8>,
 }
 
-/// Why a call was refused. dockerd shows it to whoever typed the command.
+/// Why a call was refused. dockerd shows this to the user.
 #[derive(Debug, Error)]
 pub(crate) enum PluginError {
     #[error("weft: the request cannot be read: {0}")]

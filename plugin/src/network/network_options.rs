@@ -1,8 +1,7 @@
 //! What a Docker network is to weft: its options, and the key all hosts know it by.
 //!
-//! The driver is never told a network's name, so the name that counts is an option: `-o
-//! weft.network=NAME`. Without it a network of a subnet of its own is known by that subnet; any other is the
-//! default network.
+//! The driver never receives a network's name, so the name comes from an option: `-o weft.network=NAME`. Without it, a
+//! network with its own subnet is identified by that subnet; any other is the default network.
 
 use serde_json::Value;
 use weft_api::types::Network;
@@ -12,7 +11,7 @@ use weft_wire::{NetworkKey, NetworkKeyError};
 use super::protocol::Options;
 use super::{PluginError, Role};
 
-/// What the ids begin with under which Docker's networks use networks of the router's.
+/// The id prefix under which Docker's networks use the router's networks.
 pub(crate) const USER_PREFIX: &str = "docker-network:";
 
 /// The same for networks of a swarm.
@@ -30,8 +29,8 @@ pub(crate) struct NetworkOptions {
 }
 
 impl NetworkOptions {
-    /// Reads options as Docker keeps them. One of ours that is not known is refused, lest it be misspelt;
-    /// those of others mean nothing here.
+    /// Parses options as Docker stores them. An unknown weft option is rejected, to catch typos; other options are
+    /// ignored.
     pub(crate) fn read<'a>(
         options: impl Iterator<Item = (&'a str, &'a str)>,
     ) -> Result<Self, PluginError> {

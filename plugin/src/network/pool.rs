@@ -1,8 +1,7 @@
 //! A subnet that a Docker network takes its addresses from, written into the id dockerd keeps for us.
 //!
-//! The plugin remembers no pools: all that is to be known of one stands in its id, so that a plugin
-//! that was started anew, perhaps after a crash, knows each of them. Invariant: an id is read back as
-//! what it was written from.
+//! The plugin stores no pools: a pool's id encodes everything about it, so pools survive a restart or crash of the
+//! plugin. Invariant: parsing an id yields the pool it was made from.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -4,9 +4,9 @@
 //!   manager   RequestPool, RequestAddress (gateway), AllocateNetwork, RequestAddress for each task
 //!   node      RequestPool, RequestAddress (that one), CreateNetwork, CreateEndpoint, Join
 //! ```
-//! The manager asks in the global space, each node in its own for an address the manager has been given: it
-//! is one address, held in the ring by the manager's host, and the node's request takes nothing. A manager that
-//! follows another asks for all of them again; what the one before holds is as good as its own.
+//! The manager allocates in the global space, and each node then requests that same address in its local space. The
+//! manager's host holds it in the ring; the node's request allocates nothing. A new manager requests all addresses
+//! again, and treats those held by its predecessor as its own.
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -22,7 +22,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// How far a network of this driver reaches, in Docker's word.
+    /// The scope of this driver's networks, as Docker names it.
     pub(super) const fn scope(self) -> &'static str {
         match self {
             Self::Host => "local",
@@ -35,7 +35,7 @@ impl Role {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct AllocateNetwork {
-    /// What the user said with `-o`.
+    /// The user's `-o` options.
     options: Option<Map<String, Value>>,
 }
 

@@ -1,13 +1,12 @@
-//! What the plugin does without being asked, as long as there is Docker: its network `weft`, what the router
-//! knows of its networks, and addresses that were left over.
+//! The plugin's background maintenance while Docker runs: the `weft` network, the router's list of Docker's networks,
+//! and leftover addresses.
 //!
-//! Docker's events say that it is time to look at the network; and everything is looked at now and then. It
-//! does not matter what was missed: each look brings about a state.
+//! Docker's events trigger a check of the network, and everything is checked periodically. Missed events do not matter,
+//! since each check reconciles the state.
 //!
-//! An address is left over when dockerd could not give it back, because one of us was away, or when it was
-//! kept and nobody came for it. It is known by there being no interface for it. Between the
-//! request for an address and its interface lie milliseconds, so one found without twice, a minute
-//! apart, is no container's.
+//! An address is left over if dockerd could not release it because one side was down, or if it was kept and never
+//! reclaimed. Such an address has no interface. An interface follows its address request within milliseconds, so an
+//! address without one in two checks a minute apart belongs to no container.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,13 +26,13 @@ use super::{HOLDER_PREFIX, Plugin, known};
 use crate::calls::unless_not_found;
 use crate::docker::{Docker, DockerError, Event, NO_EVENTS};
 
-/// A call of our own: answered when Docker's network was looked at, and made if it could be.
+/// weft's own call: returns once Docker's network has been checked and, if possible, created.
 pub const READY: &str = "Weft.Ready";
 /// How often everything is looked at.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// How soon again where somebody was away.
+/// The retry delay if Docker or the router was down.
 const RETRY: Duration = Duration::from_secs(2);
-/// The shortest time between two looks.
+/// The shortest time between two checks.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Checks of Docker's network: requests for one, and how many have finished.
@@ -53,8 +52,7 @@ impl Plugin {
     }
 }
 
-/// Keeps things as they should be, as long as the process runs. Docker gets a network of its own for
-/// weft, called so, if a name is given.
+/// Runs maintenance for the life of the process. If a name is given, Docker gets a weft network of that name.
 pub async fn keep(plugin: Arc<Plugin>, docker_network: Option<&'static str>) {
     let mut upkeep = Upkeep {
         plugin: &plugin,
@@ -79,9 +77,9 @@ pub async fn keep(plugin: Arc<Plugin>, docker_network: Option<&'static str>) {
 struct Upkeep<'a> {
     plugin: &'a Plugin,
     docker_network: Option<&'static str>,
-    /// Why the network was not there when we said so last.
+    /// The last logged reason why the network is missing.
     told: String,
-    /// When all else is looked at next.
+    /// The time of the next full check.
     next: Instant,
     /// Networks that the router knows and Docker does not.
     unknown: BTreeSet<ContainerId>,
@@ -155,7 +153,7 @@ impl Upkeep<'_> {
         };
         match looked.await {
             Ok(()) => self.next = Instant::now() + CHECK_INTERVAL,
-            // Nobody to ask, nothing to find out: what was suspected is suspected anew.
+            // Without a result, suspects start afresh.
             Err(error) => {
                 debug!(%error, "Docker's networks and addresses cannot be checked");
                 self.unknown.clear();
@@ -165,7 +163,7 @@ impl Upkeep<'_> {
         }
     }
 
-    /// Says once why the network is not there.
+    /// Logs once why the network is missing.
     fn tell(&mut self, why: &str) {
         if let Some(name) = self.docker_network.filter(|_| why != self.told) {
             info!(why, "Docker's network {name} is not maintained for now");
@@ -177,13 +175,13 @@ impl Upkeep<'_> {
 /// An address, and under which id it is held.
 type Held = (ContainerId, IpAddr);
 
-/// Frees what was suspected before and has no interface still; says what is to be suspected next.
+/// Frees earlier suspects that still have no interface; returns the new suspects.
 async fn look(
     plugin: &Plugin,
     docker: &Docker,
     suspects: &BTreeSet<Held>,
 ) -> anyhow::Result<BTreeSet<Held>> {
-    // In this order: an interface made meanwhile is of an address not seen yet.
+    // The order matters: an interface created meanwhile belongs to an address not yet seen.
     let report = plugin.router.status().await?;
     let mut used = addresses_in_use().await?;
     let containers = docker.containers().await?;
@@ -200,7 +198,7 @@ pub(super) async fn free_unused(
     suspects: &BTreeSet<Held>,
 ) -> anyhow::Result<BTreeSet<Held>> {
     let mut left = BTreeSet::new();
-    // Where no other can be had, somebody may have to come back for it.
+    // If no other address is available, a container may need to reclaim this one.
     let pools = report.all_pools().filter(|pool| !pool.fenced);
     let held = pools.flat_map(|pool| &pool.holders);
     let held = held.map(|held| (held.container.clone(), held.cidr.addr()));

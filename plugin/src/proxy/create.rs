@@ -1,8 +1,8 @@
 //! Creating a container: the one request that is changed.
 //!
-//! The body is kept as the JSON value it is, and only `HostConfig.Runtime`, `Dns` and `DnsSearch` are
-//! set, each only where the caller said nothing. dockerd reads keys in any case (Go's JSON does), so
-//! they are looked for in any case here too. A body we do not understand is dockerd's to refuse.
+//! The body stays a JSON value, and only `HostConfig.Runtime`, `Dns` and `DnsSearch` are set, each only if the caller
+//! left it unset. Keys are matched case-insensitively, as in dockerd (Go's JSON). A body we do not understand is left
+//! for dockerd to reject.
 
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
@@ -55,7 +55,7 @@ impl Proxy {
         self.without_runtime(&parts, container, answer).await
     }
 
-    /// What is ours to do for a container.
+    /// What weft must add to a container.
     async fn share(&self, container: &Container) -> Result<Share, ProxyError> {
         let network = match container.to_attach() {
             Attach::No => return Ok(Share::Nothing),
@@ -82,7 +82,7 @@ impl Proxy {
         }
     }
 
-    /// What was asked for containers in general.
+    /// Applies the options that hold for all containers.
     fn apply_options(&self, container: &mut Container, query: Option<&str>, network: &Network) {
         let options = &self.options;
         for (asked, name) in [
@@ -290,8 +290,8 @@ impl Container {
         self.0.insert(written(&self.0, key), value);
     }
 
-    /// Where the caller chose neither address nor network, the image is not to choose: its environment counts only
-    /// for what is not set here.
+    /// If the caller set no address or network, the image must not either: its environment applies only to variables
+    /// not set here.
     fn overrule_image(&mut self) {
         // It may have been chosen by its name in Weave Net, which the image may set as well.
         let cidr = self.wanted_cidr().unwrap_or_default().to_owned();
@@ -377,7 +377,7 @@ fn in_map(outer: &mut Map<String, Value>, key: &str, change: impl FnOnce(&mut Ma
 pub(super) const MAX_BODY: usize = 16 << 20;
 /// The label of a container that is attached when it was started.
 pub(super) const MARK: &str = "weft.attach";
-/// What a caller is told whose daemon does not know the runtime.
+/// The warning for a client whose daemon does not know the runtime.
 const NO_RUNTIME: &str = "weft: dockerd does not know the runtime \"weft\", so this container is attached a moment after its first process started; `weft setup docker`, once on this host, makes it before";
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! A socket that this process listens on, for as long as its file is there: somebody may delete it, or put another in
-//! its place.
+//! A listening socket that is valid as long as its file exists: another program may delete or replace the file.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -49,7 +48,7 @@ impl HeldSocket {
         &self.path
     }
 
-    /// Comes back when the file is not there any more.
+    /// Returns when the file is deleted or replaced.
     pub async fn lost(&self) -> Loss {
         let mut looks = tokio::time::interval(POLL_INTERVAL);
         loop {

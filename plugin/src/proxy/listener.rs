@@ -1,7 +1,7 @@
 //! Further places where the proxy listens: TCP ports, with TLS or without, and unix sockets.
 //!
-//! Whoever reaches one controls Docker, and so the host; with `verify` only those get in who have a
-//! certificate of the same authority, as with dockerd.
+//! Anyone who can connect controls Docker, and therefore the host. With `verify`, clients need a certificate from the
+//! same CA, as with dockerd.
 
 use std::fmt::Display;
 use std::fs;
@@ -29,7 +29,7 @@ use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 
 /// Where dockerd leaves its process number.
 const DOCKERD_PID: &str = "/var/run/docker.pid";
-/// How long a caller may take to show his certificate.
+/// Timeout for a client's TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
 /// Where to listen.
@@ -52,7 +52,7 @@ pub struct TlsFiles {
     pub key: PathBuf,
 }
 
-/// A place where callers come in.
+/// A listening socket.
 #[derive(Debug)]
 pub enum Listener {
     /// Over a unix socket.
@@ -63,7 +63,7 @@ pub enum Listener {
     Tls(TcpListener, Arc<ServerConfig>),
 }
 
-/// A caller that has come in, and has said nothing yet.
+/// An accepted connection from which nothing has been read.
 #[derive(Debug)]
 pub(super) enum Caller {
     Unix(UnixStream),
@@ -71,7 +71,7 @@ pub(super) enum Caller {
     Tls(TcpStream, Arc<ServerConfig>),
 }
 
-/// Bytes both ways.
+/// A bidirectional byte stream.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
@@ -148,7 +148,7 @@ impl Listener {
 }
 
 impl Caller {
-    /// The connection, once both sides know each other.
+    /// The connection, after any TLS handshake.
     pub(super) async fn greet(self) -> io::Result<Box<dyn Stream>> {
         Ok(match self {
             Self::Unix(stream) => Box::new(stream),

@@ -1,5 +1,5 @@
-//! `weft proxy`: Docker's API on a socket of ours, the same in all but one thing: what is created
-//! there is put on the network.
+//! `weft proxy`: serves Docker's API on weft's socket, with one difference: containers created through it are attached
+//! to the network.
 //!
 //! ```text
 //!   docker (DOCKER_HOST, from `weft env`) -> proxy -> dockerd
@@ -7,13 +7,12 @@
 //!             POST containers/create: runtime, resolver put in
 //!             POST containers/ID/start: where dockerd does not know the runtime, attached afterwards
 //! ```
-//! Everything else is passed on as it comes, both ways and without waiting for its end: bodies of any
-//! length, streams that never end, connections that are upgraded to something else, or become it without a word.
-//! Each request has a connection of its own, from the caller and to dockerd, which ends with it; a caller that goes
-//! away takes his along.
+//! Everything else is streamed unchanged in both directions: bodies of any length, endless streams, and connections
+//! that switch protocol with or without an upgrade. Each request has its own client and dockerd connections, which
+//! close when it ends; if the client disconnects, so does the proxy.
 //!
-//! It is a process of its own, so that a router that is stopped or stuck is in nobody's way: only
-//! creating a container that wants the network needs the router, and says so within seconds.
+//! The proxy is a separate process, so a stopped or hung router blocks nothing else: only creating a container that
+//! wants the network needs the router, and that reports an error within seconds.
 
 mod create;
 pub mod held_socket;
@@ -118,14 +117,14 @@ impl Proxy {
                     tokio::spawn(async move {
                         match caller.greet().await {
                             Ok(stream) => proxy.converse(stream).await,
-                            Err(error) => debug!(%error, "a caller was not let in"),
+                            Err(error) => debug!(%error, "a client was rejected"),
                         }
                         drop(place);
                     });
                 }
                 Err(error) => {
                     // Out of file descriptors, most likely: others must end first.
-                    warn!(%error, "cannot take a connection");
+                    warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(ERROR_PAUSE).await;
                 }
             }
@@ -144,7 +143,7 @@ impl Proxy {
         loop {
             let (socket, listener) = opened;
             let path = socket.as_ref().path().display();
-            // Conversations that have begun go on.
+            // Established connections continue.
             let loss = tokio::select! {
                 () = Arc::clone(&self).serve(Listener::Unix(listener)) => return Ok(()),
                 loss = socket.as_ref().lost() => loss,
@@ -311,7 +310,7 @@ async fn join(
     Ok(())
 }
 
-/// Says no in the way dockerd does, which clients show.
+/// An error response in dockerd's format, which clients display.
 fn refusal(error: &ProxyError) -> Response<Body> {
     let message = serde_json::json!({ "message": format!("weft: {error}") });
     let mut response = Response::new(full(message.to_string()));

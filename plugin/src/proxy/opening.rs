@@ -1,7 +1,7 @@
-//! How a caller's connection begins, which tells whether it is HTTP/1 requests or a stream of bytes.
+//! Inspects the start of a connection to tell HTTP/1 requests from a raw byte stream.
 //!
-//! Docker turns a connection into a stream at `attach` and `exec` also where nobody asked for an upgrade, which HTTP
-//! knows nothing of; and HTTP/2 is not for us to read. Both are passed on byte by byte.
+//! For `attach` and `exec`, Docker switches to a raw stream even without an upgrade request, which HTTP does not
+//! provide for; and the proxy does not parse HTTP/2. Both are relayed byte for byte.
 
 use std::io;
 
@@ -45,7 +45,7 @@ fn end_of_head(text: &[u8]) -> Option<usize> {
 }
 
 const END: &[u8] = b"\r\n\r\n";
-/// What a client begins with that knows the server to speak HTTP/2.
+/// The HTTP/2 connection preface.
 const HTTP_2: &[u8] = b"PRI * HTTP/2.0\r\n";
 /// The longest head that is looked at, in bytes; a longer one is HTTP's to refuse.
 const MAX_HEAD: usize = 64 << 10;

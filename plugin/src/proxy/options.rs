@@ -1,4 +1,4 @@
-//! What the proxy may be told about the containers created through it: the options of Weave Net's proxy.
+//! Options for containers created through the proxy; the same as in Weave Net's proxy.
 
 use regex_lite::Regex;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use weft_wire::MacAddr;
 /// How containers are created; the default is what weft does anyway.
 #[derive(Debug, Clone, Default)]
 pub struct CreateOptions {
-    /// Only those are put on the network whose environment asks for an address.
+    /// Attach only containers whose environment requests an address.
     pub only_asked: bool,
     /// Their resolvers stay as they are.
     pub without_dns: bool,

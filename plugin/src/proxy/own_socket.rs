@@ -1,8 +1,8 @@
-//! Sockets that are ours to replace and to delete, told from those of other programs.
+//! Distinguishes weft's sockets, which it may replace or delete, from those of other programs.
 //!
-//! Beside a socket that we made is a note with the number of its file. Only what the note names is
-//! taken away, wherever `--socket` and the like lead. What an earlier release made has no note: it is ours if
-//! a program like this one listens on it, or nobody does and it is called weft's, or Weave Net's.
+//! Each socket that weft creates has a note beside it with its inode. Only a socket that matches its note is removed,
+//! wherever `--socket` and similar options point. Sockets from earlier releases have no note: they count as ours if a
+//! program like this one listens, or if nothing listens and the name is weft's or Weave Net's.
 
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
@@ -20,8 +20,8 @@ use weft_net::files::remove_if_present;
 
 use crate::{beside, cannot};
 
-/// Makes room for a socket of ours: deletes what is there, if it is ours. Whether another of our processes still
-/// uses it is the caller's to know.
+/// Clears the path for a new socket by deleting the existing one, if it is weft's. The caller must ensure that no other
+/// weft process still uses it.
 ///
 /// # Errors
 /// Something is there that is not ours, and stays.
@@ -50,7 +50,7 @@ pub fn mark_as_ours(path: &Path) -> anyhow::Result<()> {
     fs::write(&note, marks(&made)).map_err(cannot("write", &note))
 }
 
-/// What there is to say of a path where something is that may be another program's.
+/// The error for a path occupied by a file that may be another program's.
 pub fn foreign(path: &Path) -> anyhow::Error {
     anyhow!(
         "{} is there, and weft did not make it: choose another path, or delete it if nothing uses it",
@@ -82,8 +82,8 @@ fn is_ours(path: &Path, found: &Metadata) -> bool {
     }
 }
 
-/// What tells this file from one that is made at the same path later. The kernel may give its number again, but
-/// hardly within one tick of its clock.
+/// Distinguishes this file from a later one at the same path. The kernel may reuse the inode, but hardly within one
+/// clock tick.
 fn marks(made: &Metadata) -> String {
     let (seconds, nanos) = (made.mtime(), made.mtime_nsec());
     format!("{NOTE}{} {} {seconds}.{nanos:09}\n", made.dev(), made.ino())
@@ -102,7 +102,7 @@ fn note_of(path: &Path) -> PathBuf {
 enum Listener {
     Nobody,
     Process(i32),
-    /// Somebody who is busy, or whom we may not ask.
+    /// The listener is busy, or we lack permission.
     Unknown,
 }
 
@@ -125,14 +125,14 @@ fn is_our_program(pid: i32) -> bool {
     let name = |process: &str| {
         let path = fs::read_link(format!("/proc/{process}/exe")).ok()?;
         let name = path.file_name()?.to_string_lossy().into_owned();
-        // The kernel says so of a program that was replaced.
+        // The kernel appends this if the program was replaced.
         let name = name.strip_suffix(" (deleted)").unwrap_or(&name).to_owned();
         Some(name)
     };
     name(&pid.to_string()).is_some_and(|theirs| Some(theirs) == name("self"))
 }
 
-/// Whether a path says itself whose it is.
+/// Whether the path's name marks it as weft's.
 fn is_called_ours(path: &Path) -> bool {
     let begins = |name: &OsStr| {
         let name = name.to_string_lossy();

@@ -1,8 +1,7 @@
 //! Where the proxy is: its socket, and the lock that only one at a time holds.
 //!
-//! The lock's file has the process number of its holder in it, so that whoever stops weft can end a
-//! proxy that another router started. It is beside the socket, and stays when the proxy is gone: a
-//! lock whose file is deleted can be held twice.
+//! The lock file contains its holder's PID, so that stopping weft can end a proxy that another router started. It is
+//! next to the socket and outlives the proxy, because a lock whose file is deleted can be held twice.
 //!
 //! Invariant: dockerd's socket is never taken for ours, wherever the router's socket is.
 
@@ -33,8 +32,8 @@ pub struct Place {
 }
 
 impl Place {
-    /// Takes a place and listens there. Whoever may use Docker's socket may use ours: it gets the same
-    /// group and mode, and is root's alone until there is Docker's.
+    /// Takes the lock and listens on the socket. The socket gets the group and mode of Docker's, so the same users have
+    /// access; until Docker's exists, only root does.
     pub fn take(socket: &Path, docker: &Path) -> anyhow::Result<(Self, UnixListener)> {
         ensure!(
             !leads_to(docker, socket),

@@ -25,12 +25,12 @@ impl Proxy {
         request: Request<Incoming>,
         name: &str,
     ) -> Result<Response<Body>, ProxyError> {
-        // Most are not marked. Asked before, since while a container starts Docker says nothing of it; if it
-        // says nothing now, it is asked again afterwards.
+        // Most containers are not marked. Check before the start, during which Docker does not answer about the
+        // container; if it does not answer now, check again afterwards.
         let marked = match self.look_for_mark(name).await {
             Ok(found) => found.is_some(),
             Err(error) => {
-                debug!(container = name, %error, "whether it is to be attached is seen later");
+                debug!(container = name, %error, "cannot tell yet whether to attach the container");
                 true
             }
         };

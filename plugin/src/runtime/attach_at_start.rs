@@ -141,9 +141,9 @@ async fn has_our_driver(networks: &[DockerNetwork]) -> bool {
         .unwrap_or_default()
 }
 
-/// How long Docker may take to answer. Before a container's first start it has told nobody the ids of its networks, so nothing
-/// but the answer keeps the container from getting a second interface, with which it does not start. While dockerd itself
-/// starts it does not answer, but then the container is not new.
+/// How long Docker may take to respond. Before a container's first start its network ids are unknown, so only the
+/// response prevents a second interface, which would stop it from starting. dockerd does not respond during its own
+/// startup, but then the container is not new.
 fn answer_timeout(networks: &[DockerNetwork]) -> Duration {
     let is_first_start = networks.iter().any(|network| network.id.is_empty());
     if is_first_start { FIRST_ANSWER } else { ANSWER }
@@ -198,7 +198,7 @@ fn point_at_resolver(bundle: &Bundle, record: &Record, network: &Network) {
     }
 }
 
-/// Has the container's own name lead to its address on the network, unless it was told otherwise.
+/// Makes the container's own name resolve to its address on the network, unless that is disabled.
 fn name_itself(bundle: &Bundle, record: &Record, addresses: &[IpAddr]) {
     if bundle.keeps_hosts() {
         return;

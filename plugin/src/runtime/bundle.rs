@@ -1,7 +1,7 @@
-//! An OCI bundle's `config.json`: what is read of it, and the hooks put in.
+//! Reads an OCI bundle's `config.json` and adds hooks to it.
 //!
-//! It is kept as the JSON value it is, so that whatever we do not know stays in. Format: the OCI
-//! runtime specification 1.0, `config.md` and `config-linux.md`.
+//! It stays a JSON value, so unknown fields are preserved. Format: the OCI runtime specification 1.0, `config.md` and
+//! `config-linux.md`.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -105,7 +105,7 @@ impl Bundle {
         inner.and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
 
-    /// Writes it back, whole or not at all.
+    /// Writes it back atomically.
     pub fn save(&self) -> anyhow::Result<()> {
         let fresh = self.path.with_extension("json.weft");
         let write = || {
@@ -153,14 +153,14 @@ pub(crate) fn wanted_network<'a>(
     values.next_back().map(unquoted)
 }
 
-/// What the value of `WEFT_NETWORK` asks for; nothing, or none at all, is the default network.
+/// Parses the value of `WEFT_NETWORK`; empty or unset means the default network.
 pub(crate) fn network(wanted: Option<&str>) -> anyhow::Result<NetworkKey> {
     let wanted = wanted.filter(|text| !text.is_empty());
     let key = wanted.map_or(Ok(NetworkKey::Default), NetworkKey::typed);
     key.map_err(|error| anyhow!("WEFT_NETWORK: {error}"))
 }
 
-/// What the value of `WEFT_CIDR` asks for; nothing, or none at all, is an address of the default subnet.
+/// Parses the value of `WEFT_CIDR`; empty or unset means an address in the default subnet.
 pub(crate) fn addresses(wanted: Option<&str>) -> anyhow::Result<Vec<AddressSpec>> {
     let words = listed(wanted.unwrap_or_default());
     let addresses: Result<_, ParseAddressError> =

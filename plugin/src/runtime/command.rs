@@ -1,7 +1,7 @@
 //! The few things of runc's command line that matter here: whether it creates a container, from which
 //! bundle, and where runc logs.
 //!
-//! Invariant: arguments are only read. What is not understood is runc's to refuse.
+//! Invariant: arguments are only read. Anything not understood is left for runc to reject.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;

@@ -1,7 +1,7 @@
 //! Docker's copies of `resolv.conf` and `hosts` for one container, which it has mounted.
 //!
-//! Only these are ever changed: a file that the user mounted there, which may be the host's own, is somebody
-//! else's. They are written where they are, since the container sees this very file and no other.
+//! Only these copies are changed, never a file that the user mounted, which may be the host's own. They are rewritten
+//! in place, because the container has that very file mounted.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};

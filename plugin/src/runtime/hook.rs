@@ -1,11 +1,11 @@
 //! `weft hook`: what runc runs before a container's first process and after its last.
 //!
-//! `attach` puts the container on the network, by the same code as `weft attach`; if that cannot be
-//! done in time the container does not start, and the reason is on standard error, where Docker shows
-//! it. Only for want of a router it starts nevertheless, and is attached when there is one ([`late`]). `free` takes the names back, and the addresses too if nobody will start the container again: a
-//! container that stays, stopped, keeps its address for its next start.
+//! `attach` attaches the container with the same code as `weft attach`. If it times out, the container does not start
+//! and Docker shows the reason from standard error. Only if no router is running does it start anyway, to be attached
+//! later ([`late`]). `free` removes the names, and also the addresses if the container will not start again; a stopped
+//! container keeps its address for its next start.
 //!
-//! Invariant: a hook ends, whatever the router, other peers or Docker do.
+//! Invariant: a hook always terminates, whatever the router, other peers or Docker do.
 
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
@@ -98,18 +98,18 @@ async fn free(client: &Client, state: State) -> anyhow::Result<()> {
     };
     unless_refused(client.suspend_names(&container, &names).await)?;
     unless_refused(client.unbind(&container).await)?;
-    // Of a container nobody else keeps a record of, nobody will tell us that it is gone.
+    // If the engine keeps no record of a container, no later event will report its removal.
     if record.is_none_or(|record| record.auto_remove) {
         client.free_all(&container).await?;
     }
     Ok(())
 }
 
-/// How long there may be no router: a restart takes a second or two.
+/// How long to wait for a router: a restart takes a second or two.
 const ABSENCE: Duration = Duration::from_secs(5);
 /// The word for what the router has done about containers that started without it.
 const LATE: &str = "late";
-/// More than any state is long, annotations included.
+/// Maximum size of a state in bytes, ample even with annotations.
 const MAX_STATE: u64 = 1 << 20;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! A container's `/etc/hosts`: its own name leads to its address on the network.
+//! Makes a container's own name in `/etc/hosts` resolve to its address on the network.
 //!
-//! Docker puts the address on its own bridge there, which exists on every host. Cluster software tells others
-//! whatever its host name leads to, and the first line counts.
+//! Docker writes the address on its own bridge, which exists on every host. Cluster software advertises the address
+//! that its host name resolves to, and the first matching line wins.
 
 use std::net::IpAddr;
 
@@ -10,8 +10,8 @@ use anyhow::anyhow;
 use super::files;
 use crate::docker::Docker;
 
-/// Has a container of Docker's that runs find itself at these addresses, and further names where they are said to be. Whether its
-/// file could be changed: one that somebody mounted there stays as it is.
+/// Maps a running Docker container's name to these addresses, and other names to the given ones. Returns whether the
+/// file could be changed: one that the user mounted is left alone.
 ///
 /// # Errors
 /// Docker does not tell where the file is, or it cannot be written.

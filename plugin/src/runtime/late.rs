@@ -1,8 +1,8 @@
-//! Containers that started while no router was there.
+//! Containers that started while no router was running.
 //!
-//! Docker does not try again to start a container whose hook failed, not even with a restart policy. So the hook
-//! lets it start and leaves a note beside the router's socket; the next router has `weft hook late` attach what was
-//! left, and try again until it is done or the container has ended.
+//! Docker does not retry a container whose hook failed, even with a restart policy. So the hook lets it start and
+//! leaves a note next to the router's socket. The next router runs `weft hook late`, which retries until each container
+//! is attached or has ended.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -23,7 +23,7 @@ use crate::{beside, read_json};
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Note {
     state: State,
-    /// The number of its network namespace: its process's number may be another's one day.
+    /// Its network namespace's inode, since its PID may be reused.
     namespace: u64,
 }
 
@@ -69,7 +69,7 @@ pub(super) fn leave(router: &Path, state: &State) -> io::Result<()> {
     fs::rename(fresh, path)
 }
 
-/// Takes back what was left of a container. The folder stays: another hook may be about to write there.
+/// Removes a container's note. The folder stays: another hook may be about to write there.
 pub(super) fn forget(router: &Path, id: &str) {
     let _ = fs::remove_file(path(router, id));
 }
@@ -82,7 +82,7 @@ pub fn forget_all(router: &Path) {
     let _ = fs::remove_dir(folder(router));
 }
 
-/// Attaches all that was left; comes back when nothing is, or the router is away again.
+/// Attaches all pending containers; returns when none remain or the router is down again.
 pub(super) async fn attach_all(client: &Client) {
     let router = client.socket();
     let mut told = BTreeMap::new();
@@ -93,7 +93,7 @@ pub(super) async fn attach_all(client: &Client) {
                 true => attach_container(client, &note.state, Duration::ZERO).await,
                 false => Ok(()),
             };
-            // Its end may be what was in the way.
+            // The failure may be because the container ended.
             (
                 done.or_else(|error| if note.holds() { Err(error) } else { Ok(()) }),
                 note.state.id,
@@ -128,7 +128,7 @@ pub(super) async fn attach_all(client: &Client) {
 
 fn notes(router: &Path) -> Vec<Note> {
     let folder = folder(router);
-    // What others can write there is not from our hook.
+    // Notes in a folder that others can write to may not come from our hook.
     let ours = fs::symlink_metadata(&folder).is_ok_and(|found| {
         found.is_dir()
             && found.uid() == nix::unistd::geteuid().as_raw()

@@ -1,4 +1,4 @@
-//! `weft-runc`: an OCI runtime that attaches what it starts, and is runc in all else.
+//! `weft-runc`: an OCI runtime that attaches the containers it starts, and otherwise behaves as runc.
 //!
 //! ```text
 //!   dockerd -> containerd -> weft-runc create -> runc create -> [hook: weft hook attach] -> first process
@@ -6,12 +6,12 @@
 //!                          adds two hooks to                     address, ethwe, names;
 //!                          the bundle's config.json              a failure fails the start
 //! ```
-//! It is called for every step in a container's life, so it does next to nothing: of all commands but
-//! `create`, `start` and `restore` not even the arguments are looked at twice. It never changes an argument. A container
-//! that has another's network, or the host's, is none of our business.
+//! It runs at every step of a container's life, so it does very little: commands other than `create`, `start` and
+//! `restore` are passed straight on. It never changes an argument, and it ignores containers that share the host's or
+//! another container's network.
 //!
-//! Settings come by the environment, which runc passes on from dockerd: `WEFT_SOCKET` the router's
-//! control socket, `WEFT_RUNC` the runc to call.
+//! Settings come from the environment, which runc passes on from dockerd: `WEFT_SOCKET` is the router's control socket,
+//! and `WEFT_RUNC` the runc to call.
 
 mod attach_at_start;
 pub(crate) mod bundle;
@@ -41,7 +41,7 @@ use command::RuncCommand;
 /// The name under which the program is this runtime.
 pub const NAME: &str = "weft-runc";
 
-/// Runs runc with these arguments, the program's name not among them. Comes back only if that fails.
+/// Runs runc with these arguments, which exclude the program name. Returns only on failure.
 pub fn run(arguments: &[OsString]) -> ExitCode {
     let command = RuncCommand::parse(arguments);
     let error = match prepare(&command).and_then(|()| runc()) {
@@ -78,7 +78,7 @@ fn prepare(command: &RuncCommand) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Tells why, on standard error, and as runc does in its log: containerd shows what is there last.
+/// Reports an error on standard error and in runc's log, whose last entry containerd shows.
 fn say(command: &RuncCommand, error: &anyhow::Error) {
     let _ = writeln!(io::stderr(), "weft: {error}");
     if let Some(log) = command.log() {

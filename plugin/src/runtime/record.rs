@@ -1,10 +1,9 @@
 //! What dockerd keeps of a container on disk: its names, and what was asked for when it was created.
 //!
-//! A hook runs while dockerd holds the container: asking its API would wait for ourselves, and while
-//! dockerd starts it does not answer at all. But `config.v2.json` and `hostconfig.json` are written
-//! before a container starts, in the directory its `resolv.conf` is mounted from. They are dockerd's
-//! own affair, in this form since Docker 1.10, so nothing here is an error: what is not found is
-//! not known, and the container is called by its host name then.
+//! A hook runs while dockerd holds the container's lock, so calling its API would deadlock; and during startup dockerd
+//! does not respond at all. But `config.v2.json` and `hostconfig.json` are written before a container starts, in the
+//! directory its `resolv.conf` is mounted from. Their format is internal to dockerd, though unchanged since Docker
+//! 1.10, so nothing here is an error: missing data is unknown, and the container is then named after its host name.
 //!
 //! Which networks a container is on is read here too: until Docker 27 its interfaces are there when the hook
 //! runs, and since 28 they come later.

@@ -1,4 +1,4 @@
-//! A container's `resolv.conf`: our resolver put in for those that Docker copied from the host.
+//! A container's `resolv.conf`: replaces the servers that Docker copied from the host with weft's resolver.
 //!
 //! Only the text is read and made here. Docker's embedded resolver (127.0.0.11) stays: a container on one of
 //! Docker's own networks would lose the names of its neighbours there.

@@ -1,4 +1,4 @@
-//! The dockerd that reads the configuration we write: what it was started with, and how it is told to read it again.
+//! The dockerd that reads the configuration we write: its flags, and how to make it reload.
 //!
 //! A container may have Docker's socket and see the host's processes, and still have an `/etc` of its own. So a dockerd
 //! counts only if it finds the same folder at the configuration's path as we do.
@@ -32,10 +32,10 @@ impl Dockerd {
         found.next().map(|pid| Self { pid })
     }
 
-    /// Has it read its configuration again.
+    /// Makes it reload its configuration.
     ///
     /// # Errors
-    /// It is not ours to signal.
+    /// We lack permission to signal it.
     pub fn reload(self) -> io::Result<()> {
         Ok(kill(Pid::from_raw(self.pid), Signal::SIGHUP)?)
     }

@@ -1,4 +1,4 @@
-//! dockerd's configuration as a file: read as dockerd reads it, and written whole or not at all.
+//! dockerd's configuration file: parsed as dockerd parses it, and written atomically.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};

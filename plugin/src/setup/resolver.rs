@@ -1,11 +1,11 @@
-//! Docker's resolver told to ask weft's, in dockerd's configuration: `dns` and `dns-search`.
+//! Points Docker's resolver at weft's, through `dns` and `dns-search` in dockerd's configuration.
 //!
-//! Both are one list for all containers, and dockerd asks the first server that answers. So weft's is the
-//! first there, which passes on what is not its own; the host's follow, for when weft is not there. Other people's list
-//! is not changed but refused.
+//! Each list applies to all containers, and dockerd uses the first server that responds. So weft's comes first and
+//! forwards other queries; the host's servers follow, for when weft is down. A list that someone else set is left
+//! unchanged, and setup refuses.
 //!
-//! Where these lists are set, containers do not get the host's any more. So its servers and domains are in them, and a
-//! note beside the configuration says which: the host may have others when they are taken out again.
+//! Once these lists are set, containers no longer inherit the host's, so its servers and domains are included. A note
+//! next to the configuration records them, since the host may have different ones by the time they are removed.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -25,7 +25,7 @@ pub struct Resolver {
     pub address: Ipv4Addr,
     /// The domain names are in.
     pub domain: String,
-    /// Whom the host asks: containers ask them where weft's does not answer.
+    /// The host's name servers, which containers use if weft's does not respond.
     pub others: Vec<Ipv4Addr>,
     /// The domains that the host searches.
     pub searched: Vec<String>,

@@ -1,6 +1,6 @@
-//! What is left of the runtime when the program goes: a script that is runc alone.
+//! The runtime's replacement after weft is removed: a script that just runs runc.
 //!
-//! Docker starts a container with the runtime that it was made with, and would not start it at all without.
+//! Docker starts a container with the runtime it was created with, and cannot start it if that is missing.
 
 use std::fs;
 use std::io::{Read, Write};

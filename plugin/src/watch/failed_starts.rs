@@ -1,7 +1,7 @@
-//! Containers that Docker gave up to start because weft was not ready: no router, no plugin, no address.
+//! Containers that Docker failed to start because weft was not ready: no router, plugin or address.
 //!
-//! That happens when a host comes up, and Docker does not try again. So they are started as soon as weft can
-//! have them; one that fails all the same is tried again after longer and longer pauses.
+//! This happens at boot, and Docker does not retry. They are started as soon as weft is ready; one that still fails is
+//! retried with increasing delays.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use weft_api::Client;
 
 use crate::docker::{Docker, DockerError};
 
-/// How often we look.
+/// The interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The first and the longest pause after a container that could not be started.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));

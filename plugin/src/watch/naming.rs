@@ -1,8 +1,7 @@
-//! What containers are called, as Docker has it at present.
+//! Keeps containers' names in sync with Docker.
 //!
-//! Names of containers on the plugin's networks are all ours: what is registered is made equal to what
-//! should be. Those of other containers were registered by whoever attached them, perhaps a name of
-//! somebody's choice; there only what Docker changes is followed.
+//! For containers on the plugin's networks we own all names, and reconcile them fully. Other containers' names were
+//! registered when they were attached and may be user-chosen, so only Docker's changes are applied to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -48,14 +47,14 @@ pub(super) struct Naming {
     before: BTreeMap<ContainerId, Vec<String>>,
     /// What containers were called before they were renamed since.
     former: BTreeMap<ContainerId, Vec<String>>,
-    /// What the router was told of the health of containers, by the ids that they have there.
+    /// The health last reported to the router, by the containers' ids there.
     health: BTreeMap<String, String>,
-    /// Names the router does not take, to be told of once.
+    /// Names that the router rejected, so that each is logged once.
     refused: BTreeSet<String>,
 }
 
 impl Naming {
-    /// Containers were called so before.
+    /// Records containers' former names.
     pub(super) fn learn_former(&mut self, renamed: Vec<(ContainerId, String)>) {
         for (id, name) in renamed {
             self.former.entry(id).or_default().push(name);
@@ -128,8 +127,8 @@ impl Naming {
         Ok(())
     }
 
-    /// Tells the router labels that it does not know yet, without which a container is isolated by every policy, and what
-    /// health checks say whenever that changes.
+    /// Sends the router any labels it lacks, without which every policy isolates a container, and any changes in
+    /// health.
     async fn label(
         &mut self,
         router: &Client,
@@ -234,8 +233,8 @@ fn ours<'a>(
         })
 }
 
-/// The names of an attached container, which Docker called otherwise `before` than `now`. One that has none
-/// of those Docker gave it was named by somebody, and stays as it is.
+/// The names of an attached container whose Docker names changed from `before` to `now`. One with none of its Docker
+/// names was named by hand and is left unchanged.
 fn renamed<'a>(
     held: impl Iterator<Item = &'a Record>,
     before: &[String],
