@@ -1,7 +1,7 @@
-//! An address with its prefix length, as people write it: `10.32.0.7/12`.
+//! An address with a prefix length, in CIDR notation: `10.32.0.7/12`.
 //!
-//! It serves for a container's address (host bits set) and for a subnet (host bits clear); which of
-//! the two is meant is the field's business, and `ipam` checks it.
+//! Used both for a container's address (host bits set) and for a subnet (host bits clear). Each field defines which one
+//! it holds, and `ipam` checks that.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,7 +12,7 @@ use weft_wire::masked;
 
 use crate::values::{listed, unquoted};
 
-/// An IP address and how many of its first bits name the subnet.
+/// An IP address and its prefix length.
 ///
 /// Invariant: the prefix is at most 32 for IPv4 and 128 for IPv6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,7 +21,7 @@ pub struct Cidr {
     prefix: u8,
 }
 
-/// Text or numbers that are no CIDR.
+/// An invalid CIDR.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ParseCidrError {
     /// Not `ADDRESS/LENGTH`.
@@ -49,7 +49,7 @@ impl Cidr {
         Ok(Self { addr, prefix })
     }
 
-    /// An address and its prefix length in bits; what is longer than the address counts as its length.
+    /// An address and its prefix length in bits, clamped to the length of the address.
     pub fn of(addr: IpAddr, prefix: u8) -> Self {
         Self {
             addr,
@@ -72,7 +72,7 @@ impl Cidr {
         masked(addr, self.prefix) == masked(self.addr, self.prefix)
     }
 
-    /// The subnet it lies in: the same prefix, and no bits behind it.
+    /// The enclosing subnet: the same prefix, with the host bits cleared.
     #[must_use]
     pub fn subnet(self) -> Self {
         let addr = masked(self.addr, self.prefix);
@@ -92,7 +92,7 @@ const fn bits(addr: IpAddr) -> u8 {
     if addr.is_ipv4() { 32 } else { 128 }
 }
 
-/// What is wrong with text that is no CIDR, and how it is written.
+/// Explains why `text` is not a valid CIDR, and shows the correct form.
 fn misshapen(text: &str) -> String {
     if listed(text).count() > 1 {
         return format!("{text:?} is more than one address: give each as a word of its own");

@@ -1,8 +1,8 @@
 //! The caller's side of the API: one method for each of the calls in [`crate::routes`].
 //!
-//! Each call is a connection of its own, driven by the future the caller holds: dropping the
-//! future closes the connection, and the router withdraws the request. Calls that only the router
-//! itself answers have a time limit; those that wait for other peers have none.
+//! Each call opens its own connection, driven by the caller's future: dropping the future closes the connection, and
+//! the router cancels the request. Calls that the router answers by itself have a timeout; calls that wait for other
+//! peers do not.
 
 mod addresses;
 mod error;
@@ -38,7 +38,7 @@ use crate::{Cidr, ContainerId, Report, routes, values};
 
 pub use error::CallError;
 
-/// A router to call, by its socket. Making one opens nothing.
+/// A client for the router at a socket. Creating one does not connect.
 #[derive(Debug, Clone)]
 pub struct Client {
     socket: PathBuf,
@@ -47,29 +47,29 @@ pub struct Client {
 /// The result of a call.
 pub type Called<T> = Result<T, CallError>;
 
-/// Whom an answer may depend on.
+/// What a response may have to wait for.
 #[derive(Clone, Copy)]
 enum Waits {
     /// The router alone: it answers within [`ANSWER_TIMEOUT`].
     Router,
-    /// Other peers: it takes as long as it takes.
+    /// Other peers: there is no timeout.
     Peers,
 }
 
 impl Client {
-    /// The router that listens on this socket.
+    /// A client for the router that listens on this socket.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
         Self {
             socket: values::socket(socket.into()),
         }
     }
 
-    /// The socket called.
+    /// The path of the router's socket.
     pub fn socket(&self) -> &Path {
         &self.socket
     }
 
-    /// Everything about the router.
+    /// The router's full status report.
     pub async fn status(&self) -> Called<Report> {
         self.get(routes::STATUS).await
     }
@@ -82,7 +82,7 @@ impl Client {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// Whether addresses can be given out and other hosts are reached.
+    /// Checks that the router can allocate addresses and reach other hosts.
     ///
     /// # Errors
     /// See [`CallError`]; 503 and the reason if not.
@@ -90,22 +90,22 @@ impl Client {
         self.tell(Method::GET, routes::READY, NOTHING).await
     }
 
-    /// What all hosts say of themselves. Takes some seconds if one does not answer.
+    /// Collects the status of every host. Takes a few seconds if one does not answer.
     pub async fn survey(&self) -> Called<Survey> {
         self.get(routes::SURVEY).await
     }
 
-    /// Where containers with an address are.
+    /// Locates the containers that have an address.
     pub async fn locate(&self, addr: IpAddr) -> Called<Located> {
         self.get(&routes::locate(addr)).await
     }
 
-    /// The passwords that let a peer in.
+    /// The passwords that peers can join with.
     pub async fn passwords(&self) -> Called<Passwords> {
         self.get(routes::PASSWORDS).await
     }
 
-    /// Has another password let peers in, on all hosts; what it is called.
+    /// Adds a password on all hosts; returns its id.
     pub async fn add_password(&self, request: &AddPassword) -> Called<String> {
         let added: AddedPassword = self
             .ask(Method::POST, routes::PASSWORDS, Some(request))
@@ -113,7 +113,7 @@ impl Client {
         Ok(added.id)
     }
 
-    /// Changes what the router logs, until it ends.
+    /// Changes the log level until the router exits.
     pub async fn set_log_level(&self, level: LogLevel) -> Called<()> {
         let request = Some(&SetLogLevel { level });
         self.tell(Method::PUT, routes::LOG_LEVEL, request).await
@@ -125,24 +125,24 @@ impl Client {
             .await
     }
 
-    /// What the router was started with.
+    /// The settings that the router was started with.
     pub async fn settings(&self) -> Called<Settings> {
         self.get(routes::SETTINGS).await
     }
 
-    /// Has a password let nobody in any more, on all hosts.
+    /// Removes a password on all hosts.
     ///
     /// # Errors
-    /// See [`CallError`]; 409 if there are hosts that know no other one.
+    /// See [`CallError`]; 409 if some hosts have no other password.
     pub async fn remove_password(&self, id: &str, how: RemovePassword) -> Called<()> {
         let path = routes::password(id);
         self.tell(Method::DELETE, &path, Some(&how)).await
     }
 
-    /// Shuts hosts out for good, and gives all others another password.
+    /// Bans hosts permanently, and gives the remaining hosts a new password.
     ///
     /// # Errors
-    /// See [`CallError`]; 409 if there are others that cannot be told of it.
+    /// See [`CallError`]; 409 if some of the remaining hosts cannot be notified.
     pub async fn revoke(&self, request: &Revoke) -> Called<Revoked> {
         self.ask(Method::POST, routes::REVOKE, Some(request)).await
     }
@@ -153,18 +153,18 @@ impl Client {
             .await
     }
 
-    /// Stop dialling these.
+    /// Stop dialling these targets.
     pub async fn forget(&self, targets: Vec<String>) -> Called<()> {
         self.tell(Method::POST, routes::FORGET, Some(&Forget { targets }))
             .await
     }
 
-    /// End the router; containers keep their interfaces.
+    /// Stop the router; containers keep their interfaces.
     pub async fn stop(&self) -> Called<()> {
         self.tell(Method::POST, routes::STOP, NOTHING).await
     }
 
-    /// Hand the router's address space to another peer, for good.
+    /// Hand the router's address space to another peer, permanently.
     pub async fn reset_prepare(&self) -> Called<HandedOver> {
         self.ask(Method::POST, routes::RESET_PREPARE, NOTHING).await
     }
@@ -174,7 +174,7 @@ impl Client {
         self.ask(Method::DELETE, &routes::peer(peer), NOTHING).await
     }
 
-    /// What attaching a container needs to know.
+    /// The parameters needed to attach a container.
     pub async fn network(&self) -> Called<Network> {
         self.get(routes::NETWORK).await
     }
@@ -182,13 +182,12 @@ impl Client {
     /// The same for another network of this host.
     ///
     /// # Errors
-    /// See [`CallError`]; one this host does not have is a refusal for which
-    /// [`is_not_found`](CallError::is_not_found) holds.
+    /// See [`CallError`]; if this host is not in the network, [`is_not_found`](CallError::is_not_found) is true.
     pub async fn network_of(&self, network: &NetworkKey) -> Called<Network> {
         self.get(&routes::network_of(network)).await
     }
 
-    /// Have this host be in a network, for a user. Idempotent.
+    /// Join this host to a network on behalf of a user. Idempotent.
     pub async fn join_network(
         &self,
         network: &NetworkKey,
@@ -199,7 +198,7 @@ impl Client {
         self.ask(Method::PUT, &path, Some(how)).await
     }
 
-    /// A user does not use a network any more. That it did not is fine.
+    /// Remove a user from a network. Succeeds even if the user was not in it.
     pub async fn leave_network(&self, network: &NetworkKey, user: &ContainerId) -> Called<()> {
         self.delete(&routes::network_user(network, user)).await
     }
@@ -210,7 +209,7 @@ impl Client {
         Ok(answer.users)
     }
 
-    /// The networks somebody uses.
+    /// The networks that a user is in.
     pub async fn networks_of(&self, user: &ContainerId) -> Called<Vec<UsedNetwork>> {
         let answer: UsedNetworks = self.get(&routes::networks_of(user)).await?;
         Ok(answer.networks)
@@ -221,7 +220,7 @@ impl Client {
         self.tell(Method::PUT, routes::NAME, Some(record)).await
     }
 
-    /// Remove own records that match; says how many there were.
+    /// Remove this peer's matching records; returns how many were removed.
     pub async fn remove_names(&self, filter: &RemoveNames) -> Called<u64> {
         let answer: RemovedNames = self.ask(Method::DELETE, routes::NAME, Some(filter)).await?;
         Ok(answer.removed)
@@ -230,22 +229,21 @@ impl Client {
     /// The addresses of a name.
     ///
     /// # Errors
-    /// See [`CallError`]; an unknown name is a refusal for which
-    /// [`is_not_found`](CallError::is_not_found) holds.
+    /// See [`CallError`]; for an unknown name, [`is_not_found`](CallError::is_not_found) is true.
     pub async fn lookup(&self, name: &str) -> Called<Vec<IpAddr>> {
         let answer: Found = self.get(&routes::name_lookup(name)).await?;
         Ok(answer.addresses)
     }
 
-    /// Tell which MAC and addresses a container's interface has, or is about to have.
+    /// Register the MAC and addresses that a container's interface has, or is about to have.
     ///
     /// # Errors
-    /// See [`CallError`]; the container can be reached without it, only not at once by everybody.
+    /// See [`CallError`]; the container is still reachable without a binding, but not immediately from everywhere.
     pub async fn bind(&self, binding: &Bind) -> Called<()> {
         self.tell(Method::PUT, routes::BINDING, Some(binding)).await
     }
 
-    /// Tell that a container has no interface any more.
+    /// Report that a container no longer has an interface.
     pub async fn unbind(&self, container: &ContainerId) -> Called<()> {
         let container = container.clone();
         let request = Some(&Unbind { container });
@@ -257,7 +255,7 @@ impl Client {
         self.tell(Method::POST, routes::EXPOSE, Some(request)).await
     }
 
-    /// Take such an address back.
+    /// Remove an exposed address from the host.
     pub async fn hide(&self, cidr: Cidr) -> Called<()> {
         self.tell(Method::DELETE, routes::EXPOSE, Some(&Hide { cidr }))
             .await
@@ -330,7 +328,7 @@ impl Client {
     }
 }
 
-/// One request and its answer on a fresh connection; the body of the answer if it is a good one.
+/// Sends one request on a new connection; returns the response body on success.
 async fn exchange(stream: UnixStream, method: Method, path: &str, body: Bytes) -> Called<Bytes> {
     let broken = |source| CallError::Broken { source };
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
@@ -348,8 +346,8 @@ async fn exchange(stream: UnixStream, method: Method, path: &str, body: Bytes) -
         }
         Err(refused(status, &bytes))
     };
-    // The connection is driven here and not by a task of its own, so that it ends with this future.
-    // What went wrong with it, `ask` is told too.
+    // Drive the connection here rather than in its own task, so that it is dropped with this future. Connection errors
+    // also reach `ask`.
     let drive = async {
         let _ = connection.await;
         std::future::pending().await
@@ -363,8 +361,8 @@ async fn exchange(stream: UnixStream, method: Method, path: &str, body: Bytes) -
 fn request(method: Method, path: &str, body: Bytes) -> Request<Full<Bytes>> {
     let mut request = Request::new(Full::new(body));
     *request.method_mut() = method;
-    // Paths are constants with percent-encoded segments, which always parse; were one not to, the
-    // root path stays and the router answers 404.
+    // Paths are constants with percent-encoded segments, so they always parse. If one did not, the request would go to
+    // the root path and get a 404.
     if let Ok(uri) = path.parse() {
         *request.uri_mut() = uri;
     }
@@ -385,7 +383,7 @@ fn body_error(error: Box<dyn std::error::Error + Send + Sync>, path: &str) -> Ca
     }
 }
 
-/// What a refusal says; a body in another form (a proxy's, an older router's) is shown as it is.
+/// Parses an error response; a body in another format (from a proxy or an older router) is shown verbatim.
 fn refused(status: StatusCode, body: &[u8]) -> CallError {
     let said = serde_json::from_slice::<Refusal>(body).ok();
     let said = said.filter(|said| said.error != UNKNOWN_CALL);
@@ -409,7 +407,7 @@ fn refused(status: StatusCode, body: &[u8]) -> CallError {
     CallError::Refused { status, refusal }
 }
 
-/// The answer, or nothing where the router is of a release that does not know the call.
+/// The response, or the default value if the router's release does not support the call.
 fn unless_older<T: Default>(answer: Called<T>) -> Called<T> {
     match answer {
         Err(error) if error.is_of_another_release() => Ok(T::default()),
@@ -437,17 +435,17 @@ fn unreadable(path: &str, source: serde_json::Error) -> CallError {
     }
 }
 
-/// What routers of all releases say of a call that they do not know.
+/// The error text that routers of every release return for an unknown call.
 const UNKNOWN_CALL: &str = "no such path or method";
-/// The status of such a call here, that 404 is left for things that are not there.
+/// The status reported for an unknown call, so that 404 only means a missing resource.
 const UNKNOWN_STATUS: u16 = 405;
-/// The body of a request that has none.
+/// An empty request body.
 const NOTHING: Option<&()> = None;
-/// How long the socket may take to accept: Weave Net's callers waited as long.
+/// Timeout for connecting to the socket; the same as in Weave Net's clients.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the router may take where it alone decides; far more than it needs on a busy host.
+/// Timeout for calls that the router answers by itself; ample even on a busy host.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest answer read: a report of a thousand peers with their links is a few megabytes.
+/// Maximum response size: a report of a thousand peers with their links is a few megabytes.
 const MAX_ANSWER: usize = 64 << 20;
 
 #[cfg(test)]

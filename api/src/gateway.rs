@@ -1,4 +1,4 @@
-//! Requests and answers about gateways: ways out of the network, each carried by one host at a time.
+//! Requests and responses about gateways: exits from the network, each carried by one host at a time.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,19 +8,19 @@ use weft_wire::PeerName;
 
 use crate::Cidr;
 
-/// A gateway, as it is applied and as all hosts keep it. All its addresses are of one family.
+/// A gateway, as applied and as stored on all hosts. All its addresses are in one family.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Gateway {
     /// Its name: 1 to 40 lower-case letters, digits and hyphens.
     pub name: String,
-    /// The subnets that it leads to.
+    /// The destination subnets.
     pub to: Vec<Cidr>,
-    /// The hosts that may carry it, by nickname or name, the preferred one first; none = any that is in the subnet of
+    /// The hosts that may carry it, by nickname or name, in order of preference; empty = any host in the subnet of
     /// `address`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
-    /// The address that connections leave by; none = that of the host that carries it.
+    /// The source address of outgoing connections; none = the address of the active host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
     /// The interface that gets `address`; none = the one that is in its subnet.
@@ -37,23 +37,23 @@ pub struct Gateway {
 /// `GET /gateways`: all gateways.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gateways {
-    /// In the order of their names.
+    /// Sorted by name.
     pub gateways: Vec<GatewayInfo>,
 }
 
-/// A gateway and how it does, as this host sees it. `PUT /gateways` answers with it, when a host carries it or after some
-/// seconds.
+/// A gateway and its status, as seen by this host. `PUT /gateways` returns it once a host carries the gateway, or after
+/// a few seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayInfo {
     /// What was applied.
     pub gateway: Gateway,
     /// When it was applied, Unix seconds.
     pub since: u64,
-    /// The host that carries it; none if none does.
+    /// The active host, if any.
     pub carrier: Option<Carrier>,
     /// The addresses of the containers that use it, on all hosts.
     pub containers: Vec<IpAddr>,
-    /// What is wrong and what to do about it, a sentence each.
+    /// Problems and their remedies, one sentence each.
     pub trouble: Vec<String>,
 }
 
@@ -62,23 +62,23 @@ pub struct GatewayInfo {
 pub struct Carrier {
     /// Its name.
     pub peer: PeerName,
-    /// Its name for people.
+    /// Its nickname.
     pub nickname: String,
-    /// Since when it does, Unix seconds.
+    /// When it became active, Unix seconds.
     pub since: u64,
 }
 
-/// `GET /routes/{container}`: the routes that a container of this host gets by gateways.
+/// `GET /routes/{container}`: the gateway routes of a local container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GatewayRoutes {
     /// None for most containers.
     pub routes: Vec<GatewayRoute>,
 }
 
-/// A route by way of a gateway.
+/// A route through a gateway.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayRoute {
-    /// Where it leads.
+    /// The destination subnet.
     pub to: Cidr,
     /// The gateway's address in the network.
     pub via: IpAddr,

@@ -1,13 +1,12 @@
-//! What callers and the router say to each other: HTTP/1.1 with JSON bodies on a root-only unix
-//! socket.
+//! The API between clients and the router: HTTP/1.1 with JSON bodies on a root-only unix socket.
 //!
-//! [`types`] holds every request and answer, [`report`] the one big answer behind `weft status`
-//! and `weft report`, [`survey`] what all hosts say of themselves, [`policy`] who may talk to whom, [`gateway`] the ways out, [`service`] names for several containers, [`restart`] what containers get back when they start again, [`routes`] the table of
-//! paths. The router's side is in the root package; the caller's side is `client`, behind the feature of that name, so that those who only need the types
-//! open no sockets.
+//! [`types`] has the requests and responses, [`report`] the large response behind `weft status` and `weft report`,
+//! [`survey`] the status of all hosts, [`policy`] network policies, [`gateway`] gateways, [`service`] services,
+//! [`restart`] the state restored to restarted containers, and [`routes`] the paths. The server is in the root package.
+//! The client is `client`, behind the feature of that name, so that crates that only need the types open no sockets.
 //!
-//! Invariant: nothing outside this crate and `wire` is serialized; the machines' own types are
-//! turned into these by hand at the boundary.
+//! Invariant: nothing outside this crate and `wire` is serialized; the state machines' own types are converted to these
+//! by hand at the boundary.
 #![forbid(unsafe_code)]
 
 mod cidr;

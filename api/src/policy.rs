@@ -1,4 +1,4 @@
-//! Requests and answers about policies: who may talk to whom.
+//! Requests and responses about network policies.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,15 +12,15 @@ pub const NAMESPACE_LABEL: &str = "weft.namespace";
 pub const PORTS_LABEL: &str = "weft.ports";
 /// The label of a container that names its pod, as engines write it.
 pub const POD_NAME_LABEL: &str = "io.kubernetes.pod.name";
-/// The label that has what no other pod has.
+/// The label with a pod's unique id.
 pub const POD_UID_LABEL: &str = "io.kubernetes.pod.uid";
 
-/// `GET /policies`: those that hold.
+/// `GET /policies`: the policies in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policies {
-    /// In the order of their names.
+    /// Sorted by name.
     pub policies: Vec<PolicyInfo>,
-    /// Why this host does not carry them out, if so.
+    /// Why this host is not enforcing them, if it is not.
     pub trouble: Option<String>,
 }
 
@@ -35,7 +35,7 @@ pub struct PolicyInfo {
     pub containers: Vec<IpAddr>,
     /// The manifest, of the kind `NetworkPolicy`.
     pub manifest: Value,
-    /// Where it was made, and is to be changed.
+    /// Where it was created, and must be changed.
     #[serde(default)]
     pub source: Source,
 }
@@ -44,20 +44,20 @@ pub struct PolicyInfo {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Source {
-    /// `weft policy apply`: it holds on all hosts.
+    /// `weft policy apply`: it applies on all hosts.
     #[default]
     Weft,
-    /// The Kubernetes API server: it holds on the nodes of that cluster.
+    /// The Kubernetes API server: it applies on the nodes of that cluster.
     Kubernetes,
 }
 
-/// `PUT /policies`: apply policies, each in place of the one with its name. All or none.
+/// `PUT /policies`: create or replace policies by name, atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ApplyPolicies {
     /// Manifests of the kind `NetworkPolicy`.
     pub manifests: Vec<Value>,
-    /// Say what they would select, and change nothing.
+    /// Report what they would select, and change nothing.
     #[serde(default)]
     pub dry_run: bool,
 }
@@ -69,26 +69,26 @@ pub struct AppliedPolicies {
     pub policies: Vec<PolicyInfo>,
 }
 
-/// `POST /policies/test`: may this begin?
+/// `POST /policies/test`: would this connection be allowed?
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TestPolicies {
-    /// Who begins.
+    /// The source address.
     pub from: IpAddr,
-    /// With whom.
+    /// The destination address.
     pub to: IpAddr,
     /// `tcp`, `udp` or `sctp`, and the port; none for a ping.
     pub port: Option<(String, u16)>,
 }
 
-/// Who does not allow it; nobody if it may begin.
+/// The ends that deny the connection; empty if it is allowed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TestedPolicies {
     /// The receiver's policies, the sender's, or both.
     pub denied: Vec<DeniedBy>,
 }
 
-/// One end that does not allow a conversation.
+/// One end that denies a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeniedBy {
     /// `ingress` if the receiver is isolated, `egress` if the sender is.
@@ -104,12 +104,12 @@ pub struct DeniedTraffic {
     pub flows: Vec<DeniedFlow>,
 }
 
-/// One kind of conversation that did not come about.
+/// A flow that was denied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeniedFlow {
-    /// Who began.
+    /// The source address.
     pub from: IpAddr,
-    /// With whom.
+    /// The destination address.
     pub to: IpAddr,
     /// `tcp`, `udp`, `sctp` or `icmp`.
     pub protocol: String,
@@ -117,19 +117,19 @@ pub struct DeniedFlow {
     pub port: Option<u16>,
     /// How many frames were dropped.
     pub frames: u64,
-    /// Who would deny it now; nobody if policies have changed since.
+    /// The ends that would deny it now; empty if policies have changed since.
     pub denied: Vec<DeniedBy>,
 }
 
-/// `PUT /labels/{container}`: what the labels of a container of this host are. The answer comes when what policies say
-/// of the container is in force.
+/// `PUT /labels/{container}`: sets the labels of a local container. The response is sent once the container's policies
+/// are in force.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetLabels {
-    /// Those that its engine knows; none if that tells them later.
+    /// Labels from the container engine; none if the engine reports them later.
     #[serde(default)]
     pub engine: Option<BTreeMap<String, String>>,
-    /// Those that an operator gave it, which win over the engine's; none if they are as before.
+    /// Labels set by an operator, which override the engine's; none if unchanged.
     #[serde(default)]
     pub operator: Option<BTreeMap<String, String>>,
 }
@@ -137,13 +137,13 @@ pub struct SetLabels {
 /// The answer to [`SetLabels`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct FormerLabels {
-    /// Those that an operator had given the container before.
+    /// The operator's previous labels for the container.
     #[serde(default)]
     pub operator: BTreeMap<String, String>,
 }
 
-/// Leaves out what no policy can ask for, as images may have anything in their labels: keys with `=`, and what is longer
-/// than 1 KiB; and what is more than 256.
+/// Drops labels that no policy can select on, since images may carry arbitrary ones: keys with `=`, labels longer than
+/// 1 KiB, and any beyond the first 256.
 pub fn selectable(labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
     let can_be = |(key, value): &(String, String)| {
         !key.is_empty() && !key.contains('=') && key.len() + value.len() <= MAX_LABEL
@@ -151,7 +151,7 @@ pub fn selectable(labels: BTreeMap<String, String>) -> BTreeMap<String, String> 
     labels.into_iter().filter(can_be).take(MAX_LABELS).collect()
 }
 
-/// Bytes of the longest label.
+/// Maximum length of a label, in bytes.
 const MAX_LABEL: usize = 1024;
-/// The most labels of a container.
+/// Maximum number of labels per container.
 const MAX_LABELS: usize = 256;

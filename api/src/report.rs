@@ -1,7 +1,6 @@
-//! The answer to `GET /status`: all that can be said of a running router, in one value.
+//! The response to `GET /status`: the full state of a running router, in one value.
 //!
-//! `weft status` prints parts of it for people, `weft report` and `--json` print it as it is; its
-//! field names are an interface scripts rely on.
+//! `weft status` formats parts of it; `weft report` and `--json` print it verbatim. Scripts rely on its field names.
 
 mod ipam;
 
@@ -14,7 +13,7 @@ use weft_wire::{MacAddr, NetworkKey, PeerName};
 use crate::{Cidr, ContainerId, types};
 pub use ipam::{Conflict, Elector, Holder, Ipam, Owner, Pending, Reclaim};
 
-/// Everything.
+/// The full status report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The program's version.
@@ -23,21 +22,20 @@ pub struct Report {
     pub router: Router,
     /// Addresses of the default pool; none if switched off.
     pub ipam: Option<Ipam>,
-    /// Addresses of all other pools: told of at the start, made later, or heard of from peers.
+    /// All other pools: configured at startup, created later, or learned from peers.
     #[serde(default)]
     pub pools: Vec<Ipam>,
-    /// Names; none if switched off.
+    /// DNS state; none if disabled.
     pub dns: Option<Dns>,
     /// The network containers are attached to.
     pub network: types::Network,
-    /// The default network, and all that this host or another peer is in beside it.
+    /// The default network, and every other network that this host or a peer is in.
     #[serde(default)]
     pub networks: Vec<Network>,
-    /// The file with the state that was found at the start, if that was a copy of another host's; this
-    /// peer is a new one then.
+    /// The state file found at startup, if it was a copy of another host's; in that case this is a new peer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_state: Option<String>,
-    /// How many policies hold.
+    /// The number of policies in force.
     #[serde(default)]
     pub policies: usize,
     /// Containers of this host whose labels are not known yet: every policy isolates them until then.
@@ -46,22 +44,22 @@ pub struct Report {
     /// The Kubernetes cluster that this host is a node of, if it follows one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<Kubernetes>,
-    /// What somebody should look at, a sentence each.
+    /// Warnings for the operator, one sentence each.
     pub warnings: Vec<String>,
 }
 
-/// What a Kubernetes API server tells.
+/// The state learned from a Kubernetes API server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kubernetes {
     /// The server, with its port.
     pub server: String,
-    /// What the cluster calls this host.
+    /// This host's node name.
     pub node: String,
     /// How many nodes there are.
     pub nodes: usize,
     /// How many network policies there are.
     pub policies: usize,
-    /// Whether what is known of `nodes`, `pods`, `namespaces` and `networkpolicies` is how they are now.
+    /// Whether the data on each of `nodes`, `pods`, `namespaces` and `networkpolicies` is up to date.
     pub current: BTreeMap<String, bool>,
 }
 
@@ -71,7 +69,7 @@ impl Report {
         self.ipam.iter().chain(&self.pools)
     }
 
-    /// Who holds which address on this host, whatever pool it is of.
+    /// The address holders on this host, across all pools.
     pub fn holders(&self) -> impl Iterator<Item = &Holder> {
         self.all_pools().flat_map(|ipam| &ipam.holders)
     }
@@ -80,16 +78,15 @@ impl Report {
 /// One network, whether this host is in it or not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
-    /// What all peers call it.
+    /// Its identifier on all peers.
     pub key: NetworkKey,
     /// Its number on the wire at present.
     pub number: u32,
     /// Its bridge; none if this host is not in it.
     pub bridge: Option<String>,
-    /// Who uses it here: containers, and networks of Docker's. Containers in the default network are
-    /// not listed.
+    /// Its local users: containers and Docker networks. Containers in the default network are not listed.
     pub users: Vec<String>,
-    /// The peers that are in it; all are in the default network, where none is listed.
+    /// The member peers; empty for the default network, which every peer is in.
     pub peers: Vec<PeerName>,
 }
 
@@ -98,9 +95,9 @@ pub struct Network {
 pub struct Router {
     /// Version of the control protocol, or `oldest..newest`.
     pub protocol: String,
-    /// Our lasting name.
+    /// This peer's permanent name.
     pub name: PeerName,
-    /// Our name for people.
+    /// This peer's nickname.
     pub nickname: String,
     /// Who may join.
     pub encryption: Encryption,
@@ -112,18 +109,18 @@ pub struct Router {
     pub port: u16,
     /// `HOST[:PORT]` each, as given to `launch` or `connect`.
     pub targets: Vec<String>,
-    /// How connecting to each of them goes.
+    /// The connection status of each target.
     #[serde(default)]
     pub target_status: Vec<TargetStatus>,
-    /// Connections, wished for or there.
+    /// Existing and desired connections.
     pub connections: Vec<Connection>,
-    /// All known peers, ourselves first.
+    /// All known peers, this one first.
     pub peers: Vec<Peer>,
     /// Underlay subnets whose peers may get frames in clear.
     pub trusted_subnets: Vec<Cidr>,
     /// Next hops to each reachable peer.
     pub unicast_routes: Vec<UnicastRoute>,
-    /// Where flooded frames of each origin go on to.
+    /// Next hops for flooded frames, by origin.
     pub flood_routes: Vec<FloodRoute>,
     /// The MAC table.
     pub macs: Vec<Mac>,
@@ -131,21 +128,21 @@ pub struct Router {
     pub drops: BTreeMap<String, u64>,
 }
 
-/// How connecting to a target goes.
+/// The connection status of a target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetStatus {
     /// As in [`Router::targets`].
     pub target: String,
     /// Whether frames may flow to its peer.
     pub connected: bool,
-    /// Whether it is being dialled just now.
+    /// Whether it is currently being dialled.
     pub dialling: bool,
     /// Whether it leads to this router itself.
     pub ourselves: bool,
     /// The peer it led to last.
     #[serde(default)]
     pub peer: Option<PeerName>,
-    /// Why it is not connected, in words; empty if there is nothing to say.
+    /// Why it is not connected; may be empty.
     pub info: String,
 }
 
@@ -154,31 +151,31 @@ weft_wire::labelled! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
     pub enum Encryption {
-        /// Those who know the password.
+        /// Peers that know the password.
         Enabled = "enabled (password)",
-        /// Anybody: traffic is sealed, but with whom is not checked.
+        /// Anyone: traffic is encrypted, but peers are not authenticated.
         Open = "OPEN to anybody (no password)",
     }
 }
 
-/// One connection, or one that is wished for.
+/// An existing or desired connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connection {
     /// Whether we dialled.
     pub outbound: bool,
     /// Address and port of the other end; the target as typed where no address is known.
     pub address: String,
-    /// How far it is.
+    /// The connection's state.
     pub state: ConnectionState,
     /// Who is at the other end, once known.
     #[serde(default)]
     pub peer: Option<PeerName>,
-    /// Its name for people.
+    /// Its nickname.
     pub nickname: Option<String>,
     /// What carries the frames, once established.
     pub overlay: Option<Overlay>,
-    /// What kind of cipher seals the frames; none while there are no keys, or if they go in clear. `Aes256Gcm` stands
-    /// for all that are made of AES, because programs know these two; `cipher` has the name.
+    /// The kind of cipher that seals frames; none before there are keys, or if frames go in clear. `Aes256Gcm` covers
+    /// every AES-based cipher, because clients know only these two values; `cipher` has the exact name.
     pub encrypted: Option<Suite>,
     /// The name of the cipher, as in `aegis-256`. None from routers before 0.2.
     #[serde(default)]
@@ -187,24 +184,24 @@ pub struct Connection {
     pub rtt_us: Option<u64>,
     /// The largest frame that goes through unsplit, in bytes without the Ethernet header.
     pub mtu: Option<u16>,
-    /// Why it is as it is: what failed, what the other end said.
+    /// The reason for its state: what failed, or what the other end reported.
     pub info: String,
     /// Seconds until it is dialled again.
     pub retry_in_s: Option<u64>,
 }
 
 weft_wire::labelled! {
-    /// How far a connection is, in the order in which `weft status` counts them.
+    /// The state of a connection, in the order in which `weft status` counts them.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
     pub enum ConnectionState {
         /// Carries frames.
         Established = "established",
-        /// Up, but something is still missing on the way to established.
+        /// Connected, but not yet established.
         Pending = "pending",
-        /// Ended, to be dialled again.
+        /// Closed; will be redialled.
         Retrying = "retrying",
-        /// Ended, and not dialled again by us.
+        /// Closed; this peer will not redial.
         Failed = "failed",
         /// Being dialled.
         Connecting = "connecting",
@@ -218,7 +215,7 @@ weft_wire::labelled! {
     pub enum Overlay {
         /// The router's own sealed datagrams.
         Udp = "udp",
-        /// The kernel's VXLAN, in clear; frames for several containers go sealed all the same.
+        /// The kernel's VXLAN, in clear; frames for multiple containers are still sealed.
         Fastdp = "fastdp",
     }
 }
@@ -239,17 +236,17 @@ weft_wire::labelled! {
 /// One known peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
-    /// Its lasting name.
+    /// Its permanent name.
     pub name: PeerName,
-    /// Its name for people.
+    /// Its nickname.
     pub nickname: String,
     /// The number of its run, 16 hex digits.
     pub uid: String,
     /// Its program's version, once known.
     pub version: Option<String>,
-    /// The connections it says it has.
+    /// The connections that it reports.
     pub links: Vec<Link>,
-    /// How frames get there.
+    /// How frames reach it.
     pub reachable: Reach,
 }
 
@@ -257,22 +254,22 @@ pub struct Peer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reach {
-    /// It is us.
+    /// It is this peer.
     Us,
-    /// Over a connection of ours.
+    /// Over a direct connection.
     Direct,
     /// Over this neighbour.
     Via(PeerName),
-    /// Not at all.
+    /// There is no route.
     Unreachable,
 }
 
-/// A connection as the peer at one end tells of it.
+/// A connection, as reported by the peer at one end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     /// The peer at the other end.
     pub peer: PeerName,
-    /// Its name for people.
+    /// Its nickname.
     pub nickname: String,
     /// Its address as the reporting peer sees it.
     pub address: String,
@@ -285,18 +282,18 @@ pub struct Link {
 /// Where frames for one peer go next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnicastRoute {
-    /// Whom the frames are for.
+    /// The destination peer.
     pub destination: PeerName,
     /// The next hop; the destination itself if it is a neighbour.
     pub via: PeerName,
 }
 
-/// Where flooded frames of one origin go on to.
+/// The next hops for flooded frames from one origin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FloodRoute {
-    /// Who captured them.
+    /// The peer that captured the frames.
     pub origin: PeerName,
-    /// The neighbours we pass them on to.
+    /// The neighbours that we forward them to.
     pub via: Vec<PeerName>,
 }
 
@@ -307,9 +304,9 @@ pub struct Mac {
     pub mac: MacAddr,
     /// The peer it is at.
     pub peer: PeerName,
-    /// That peer's name for people.
+    /// That peer's nickname.
     pub nickname: String,
-    /// How that is known.
+    /// How its location was learned.
     #[serde(default)]
     pub known: Known,
     /// The addresses it is known to have.
@@ -320,13 +317,13 @@ pub struct Mac {
 }
 
 weft_wire::labelled! {
-    /// How it is known where a MAC is, the surest way first.
+    /// How a MAC's location was learned, most reliable first.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
     pub enum Known {
-        /// A container with it was attached there.
+        /// A container with this MAC was attached at that peer.
         Registered = "registered",
-        /// That peer says that it has seen it locally.
+        /// That peer reports having seen it locally.
         Told = "told",
         /// We have seen frames from there.
         #[default]
@@ -334,16 +331,16 @@ weft_wire::labelled! {
     }
 }
 
-/// Names.
+/// DNS state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dns {
     /// The domain, with its trailing dot.
     pub domain: String,
     /// Where the resolver listens.
     pub addresses: Vec<SocketAddr>,
-    /// Who is asked for all other names, in this order.
+    /// The upstream servers for all other names, in query order.
     pub upstream: Vec<SocketAddr>,
-    /// How long answers may be kept, in seconds.
+    /// How long answers may be cached, in seconds.
     pub ttl: u32,
     /// All records of reachable peers.
     pub entries: Vec<Name>,
@@ -352,12 +349,12 @@ pub struct Dns {
 /// One record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Name {
-    /// The whole name, with its trailing dot.
+    /// The fully qualified name, with its trailing dot.
     pub name: String,
-    /// Who it belongs to.
+    /// The container that owns it.
     pub container: ContainerId,
     /// The peer it was registered at.
     pub origin: PeerName,
-    /// What it stands for.
+    /// The address that the name resolves to.
     pub address: IpAddr,
 }

@@ -1,14 +1,14 @@
-//! What a container gets back when it starts again: how it was attached, and its names.
+//! The state restored to a container when it restarts: its attachments and its names.
 //!
-//! An engine that restarts a container knows of neither. The router keeps them as long as the container holds addresses.
+//! The engine that restarts the container knows neither. The router keeps both while the container holds addresses.
 
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use weft_wire::NetworkKey;
 
-/// `PUT /attachments/{container}`: how a container was attached with these addresses. It replaces what was said of them
-/// before, but for the bandwidth, which stays if none is named.
+/// `PUT /attachments/{container}`: how a container was attached with these addresses. Replaces the previous record for
+/// them, except that the bandwidth is kept if none is given.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Attachment {
@@ -16,9 +16,9 @@ pub struct Attachment {
     pub addresses: Vec<IpAddr>,
     /// The network it is on.
     pub network: NetworkKey,
-    /// Whether multicast leaves by it.
+    /// Whether multicast is routed through it.
     pub multicast_route: bool,
-    /// Whether the container has names and a way to the resolver.
+    /// Whether the container has names and a route to the resolver.
     pub dns: bool,
     /// Rate limit in bits per second, for each direction.
     #[serde(default)]
@@ -28,18 +28,17 @@ pub struct Attachment {
 /// Answer to `GET /attachments/{container}`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Attachments {
-    /// Those that are not as `weft attach` makes them without options.
+    /// The attachments that differ from the defaults of `weft attach`.
     pub attachments: Vec<Attachment>,
     /// Whether the container has names, or gets some back when it is attached.
     pub has_names: bool,
 }
 
-/// `DELETE /names/{container}`: a container has stopped, so its names lead nowhere. It gets them back when it is attached
-/// again.
+/// `DELETE /names/{container}`: suspends the names of a stopped container. They are restored when it is attached again.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SuspendNames {
-    /// Those that it gets from its engine at each start, and not from here: full names.
+    /// The fully qualified names that its engine, rather than the router, provides at each start.
     #[serde(default)]
     pub of_engine: Vec<String>,
 }

@@ -1,11 +1,9 @@
-//! The paths of the API, each in one place for both sides, with the methods that it takes: the body of the request, and
-//! what is answered.
+//! The API's paths, shared by client and server. Each lists its methods, with the request body and the response.
 //!
-//! Refusals are a [`Refusal`] with 400 (the request is wrong), 404 (no such
-//! container, name, peer, or that part is switched off), 409 (somebody else has it) or 503 (not at
-//! present). `POST /ip`, `PUT /ip`, `POST /prime` and `DELETE /pool` may wait for other peers; a caller that goes
-//! away withdraws its request. `GET /status`, `/metrics`, `/healthz` and `/ready` are answered on the status
-//! address too.
+//! Errors are a [`Refusal`] with 400 (bad request), 404 (no such container, name or peer, or the feature is disabled),
+//! 409 (held by someone else) or 503 (temporarily unavailable). `POST /ip`, `PUT /ip`, `POST /prime` and `DELETE /pool`
+//! may wait for other peers; a caller that disconnects cancels its request. `GET /status`, `/metrics`, `/healthz` and
+//! `/ready` are also served on the status address.
 
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -16,20 +14,20 @@ use crate::ContainerId;
 #[cfg(doc)]
 use crate::{Report, gateway::*, policy::*, restart::*, service::*, survey::*, types::*};
 
-/// Where the router listens unless told otherwise; root only.
+/// The router's default socket; root only.
 pub const DEFAULT_SOCKET: &str = "/run/weft/weft.sock";
 
 /// `GET`: [`Report`].
 pub const STATUS: &str = "/status";
 /// `GET`: Prometheus text.
 pub const METRICS: &str = "/metrics";
-/// `GET`: 200 while the router's loop turns.
+/// `GET`: 200 while the router's event loop is running.
 pub const HEALTH: &str = "/healthz";
 /// `GET`: 200 while containers can be attached and reach other hosts, else 503 and why not.
 pub const READY: &str = "/ready";
-/// `GET`: [`Survey`], after some seconds at the most.
+/// `GET`: [`Survey`], within a few seconds.
 pub const SURVEY: &str = "/survey";
-/// `GET`: [`Located`], nowhere is no error.
+/// `GET`: [`Located`], possibly empty.
 pub const LOCATE: &str = "/locate/{ip}";
 /// `GET`: [`Passwords`].
 /// `POST` with [`AddPassword`]: [`AddedPassword`].
@@ -54,7 +52,7 @@ pub const LABELS: &str = "/labels/{container}";
 pub const GATEWAYS: &str = "/gateways";
 /// `DELETE`: 204.
 pub const GATEWAY: &str = "/gateways/{gateway}";
-/// `GET`: [`GatewayRoutes`], none is no error.
+/// `GET`: [`GatewayRoutes`], possibly empty.
 pub const GATEWAY_ROUTES: &str = "/routes/{container}";
 /// `GET`: [`Services`].
 /// `PUT` with [`Service`]: [`ServiceInfo`].
@@ -73,7 +71,7 @@ pub const SETTING: &str = "/settings/{name}";
 pub const CONNECT: &str = "/connect";
 /// `POST` with [`Forget`]: 204.
 pub const FORGET: &str = "/forget";
-/// `POST`: 204, then the router ends.
+/// `POST`: 204, then the router exits.
 pub const STOP: &str = "/stop";
 /// `POST`: [`HandedOver`].
 pub const RESET_PREPARE: &str = "/reset-prepare";
@@ -86,7 +84,7 @@ pub const PEER: &str = "/peer/{peer}";
 pub const IP: &str = "/ip/{container}";
 /// `DELETE`: 204.
 pub const IP_ADDR: &str = "/ip/{container}/{ip}";
-/// `GET`: [`Holders`], none is no error.
+/// `GET`: [`Holders`], possibly empty.
 pub const HOLDERS: &str = "/holders/{ip}";
 /// `POST`: 204, when the ring exists.
 pub const PRIME: &str = "/prime";
@@ -102,7 +100,7 @@ pub const NETWORK_OF: &str = "/network/{network}";
 pub const NETWORK_USER: &str = "/network/{network}/{user}";
 /// `GET`: [`NetworkUsers`].
 pub const NETWORKS: &str = "/networks";
-/// `GET`: [`UsedNetworks`], none is no error.
+/// `GET`: [`UsedNetworks`], possibly empty.
 pub const NETWORKS_OF: &str = "/networks/{user}";
 /// `PUT` with [`AddName`]: 204.
 /// `DELETE` with [`RemoveNames`]: [`RemovedNames`].
@@ -121,7 +119,7 @@ pub const BINDING: &str = "/binding";
 /// `DELETE` with [`Hide`]: 204.
 pub const EXPOSE: &str = "/expose";
 
-/// For each path with segments to fill in, a function that does.
+/// Defines a function for each path with placeholders, which fills them in.
 macro_rules! filled {
     ($($name:ident($($segment:ident: $Type:ty),+) = $PATH:ident;)+) => {$(
         #[doc = concat!("[`", stringify!($PATH), "`] with its segments filled in.")]
@@ -163,7 +161,7 @@ fn fill(path: &str, segments: &[String]) -> String {
     parts.collect::<Vec<_>>().join("/")
 }
 
-/// One path segment: all but RFC 3986's unreserved characters in percent form.
+/// Percent-encodes a path segment, except for RFC 3986's unreserved characters.
 fn segment(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {

@@ -1,4 +1,4 @@
-//! Requests and answers about services: a name and an address that stand for all containers with some labels.
+//! Requests and responses about services: one name and address for all containers with given labels.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,20 +10,20 @@ use thiserror::Error;
 
 use crate::Cidr;
 
-/// The label of a container that says how it does. With another value than [`HEALTHY`] it gets no new connections.
+/// The label with a container's health. With any value other than [`HEALTHY`] it gets no new connections.
 pub const HEALTH_LABEL: &str = "weft.health";
-/// What Docker says of a container whose health check succeeds.
+/// Docker's status for a container whose health check passes.
 pub const HEALTHY: &str = "healthy";
 
-/// A service, as it is applied and as all hosts keep it.
+/// A service, as applied and as stored on all hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Service {
     /// Its name in the network's domain: 1 to 63 lower-case letters, digits and hyphens.
     pub name: String,
-    /// Where it is reached, at least one.
+    /// Its ports; at least one.
     pub ports: Vec<Port>,
-    /// The labels of the containers that serve, at least one; a container needs all of them.
+    /// The labels that select backends, at least one; a container needs all of them.
     pub labels: BTreeMap<String, String>,
     /// Its addresses in the network, at most one of each family; none = those that the router allocates.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -58,7 +58,7 @@ weft_wire::labelled! {
     }
 }
 
-/// Text that names no port of a service.
+/// An invalid service port.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{0:?} is no port of a service, such as 80, 80:8080 or 53/udp")]
 pub struct ParsePortError(String);
@@ -94,11 +94,11 @@ impl FromStr for Port {
 /// `GET /services`: all services.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Services {
-    /// In the order of their names.
+    /// Sorted by name.
     pub services: Vec<ServiceInfo>,
 }
 
-/// A service and how it does, as this host sees it. `PUT /services` answers with it.
+/// A service and its status, as seen by this host. `PUT /services` returns it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceInfo {
     /// What was applied, with the addresses it got.
@@ -107,7 +107,7 @@ pub struct ServiceInfo {
     pub since: u64,
     /// The addresses of the containers that connections go to.
     pub backends: Vec<IpAddr>,
-    /// What is wrong and what to do about it, a sentence each.
+    /// Problems and their remedies, one sentence each.
     pub trouble: Vec<String>,
 }
 

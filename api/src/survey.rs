@@ -1,7 +1,6 @@
-//! The answer to `GET /survey`: what each host of the network says of itself, gathered by one of them.
+//! The response to `GET /survey`: the status reported by every host, collected by one of them.
 //!
-//! `weft check` draws its conclusions from it, and `weft ping` finds hosts and containers by
-//! [`Located`].
+//! `weft check` analyses it, and `weft ping` finds hosts and containers through [`Located`].
 
 use std::net::IpAddr;
 
@@ -10,27 +9,27 @@ use weft_wire::{MacAddr, NetworkKey, PeerName};
 
 use crate::report::{Connection, Pending, Reach, TargetStatus};
 
-/// All hosts that could be asked, and those that could not.
+/// The hosts that answered, and those that did not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {
-    /// The hosts that answered, the one that asked first.
+    /// The hosts that answered, starting with the one that asked.
     pub hosts: Vec<Host>,
-    /// Known hosts without an answer.
+    /// Known hosts that did not answer.
     pub silent: Vec<Silent>,
 }
 
-/// What a host says of itself.
+/// The status that a host reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
-    /// Its lasting name.
+    /// Its permanent name.
     pub name: PeerName,
-    /// Its name for people.
+    /// Its nickname.
     pub nickname: String,
     /// Its program's version.
     pub version: String,
     /// Its time of day in milliseconds since 1970, when it answered.
     pub time_ms: u64,
-    /// How far its clock is ahead of the one of the host that asked, in milliseconds.
+    /// How far its clock is ahead of the asking host's, in milliseconds.
     #[serde(default)]
     pub ahead_ms: i64,
     /// The MTU of its networks.
@@ -40,17 +39,17 @@ pub struct Host {
     pub port: u16,
     /// Its connections.
     pub connections: Vec<Connection>,
-    /// The peers it was told to connect to.
+    /// Its configured targets.
     pub targets: Vec<TargetStatus>,
-    /// A checksum of all names it knows; the same on hosts that know the same.
+    /// A checksum of all names it knows; equal on hosts with the same records.
     pub names: String,
     /// Containers on it that wait for an address.
     pub pending: Vec<Pending>,
-    /// What somebody should look at on that host, a sentence each; missing connections are not among them.
+    /// That host's warnings, one sentence each; missing connections are not included.
     pub warnings: Vec<String>,
 }
 
-/// What release 0.1.0 does not say.
+/// The default for release 0.1.0, which does not report its port.
 const fn usual_port() -> u16 {
     6783
 }
@@ -58,9 +57,9 @@ const fn usual_port() -> u16 {
 /// A known host that did not answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Silent {
-    /// Its lasting name.
+    /// Its permanent name.
     pub name: PeerName,
-    /// Its name for people, if it is known.
+    /// Its nickname, if known.
     pub nickname: String,
     /// Why there is no answer.
     pub why: Silence,
@@ -72,9 +71,9 @@ pub struct Silent {
 pub enum Silence {
     /// No connection leads to it.
     Unreachable,
-    /// Its release knows no such question.
+    /// Its release does not support surveys.
     TooOld,
-    /// It was asked, and said nothing in time.
+    /// The request timed out.
     NoAnswer,
 }
 
@@ -96,7 +95,7 @@ pub struct Place {
     pub mac: MacAddr,
     /// The host it is on.
     pub peer: PeerName,
-    /// That host's name for people.
+    /// That host's nickname.
     pub nickname: String,
     /// How frames get to that host.
     pub reachable: Reach,

@@ -1,7 +1,7 @@
-//! Every request and answer but the report, in the order of the paths in `routes`.
+//! All requests and responses except the report, in the order of the paths in `routes`.
 //!
-//! Requests refuse fields they do not know, so that a caller's typing error is an error and not a
-//! default. Answers without content are `204 No Content`; every refusal carries a [`Refusal`].
+//! Requests reject unknown fields, so that a typo is an error rather than a silent default. Empty responses are
+//! `204 No Content`; every error response carries a [`Refusal`].
 
 mod passwords;
 
@@ -18,22 +18,22 @@ pub use passwords::{
     AddPassword, AddedPassword, PasswordInfo, Passwords, RemovePassword, Revoke, Revoked,
 };
 
-/// Who holds an address or a name: a Docker container's whole id, `pid-<N>-<start time>`,
-/// `netns:<path>`, or one of the two constants.
+/// The holder of an address or a name: a Docker container's full id, `pid-<N>-<start time>`, `netns:<path>`, or one of
+/// the two constants.
 ///
 /// Invariant: 1 to 255 bytes, no control characters, no blanks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ContainerId(String);
 
 impl ContainerId {
-    /// The host itself, as far as it joined the network (`weft expose`).
+    /// The host itself, when it is exposed on the network (`weft expose`).
     pub const EXPOSE: &str = "weft:expose";
     /// Something outside the network that has a name in it (`weft dns-add IP`).
     pub const EXTERN: &str = "weft:extern";
-    /// The longest id in bytes; the bound of the address table's format too.
+    /// Maximum length of an id in bytes; also the limit of the address table's format.
     pub const MAX: usize = 255;
 
-    /// Checks and keeps an id.
+    /// Validates an id.
     ///
     /// # Errors
     /// It is empty, too long, or holds blanks or control characters.
@@ -56,7 +56,7 @@ impl ContainerId {
         Self(Self::EXPOSE.to_owned())
     }
 
-    /// Whatever is outside the network.
+    /// The id for anything outside the network.
     pub fn external() -> Self {
         Self(Self::EXTERN.to_owned())
     }
@@ -66,7 +66,7 @@ impl ContainerId {
         &self.0
     }
 
-    /// As people see it: the id of a container engine is cut to its first 12 digits.
+    /// The display form: a container engine's id is shortened to its first 12 digits.
     pub fn short(&self) -> &str {
         // `cni:NETWORK:CONTAINER:INTERFACE`
         let by_cni = self
@@ -78,15 +78,15 @@ impl ContainerId {
     }
 }
 
-/// Whether an id has the form that Docker and other engines give theirs.
+/// Whether an id has the format used by Docker and other engines.
 pub fn is_engine_id(id: &str) -> bool {
     id.len() == 64 && id.bytes().all(|c| c.is_ascii_hexdigit())
 }
 
-/// Text that cannot be a container id.
+/// An invalid container id.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ContainerIdError {
-    /// Nothing there.
+    /// The id is empty.
     #[error("a container id is empty")]
     Empty,
     /// Longer than [`ContainerId::MAX`].
@@ -119,7 +119,7 @@ impl FromStr for ContainerId {
 
 weft_wire::serde_as_text!(ContainerId);
 
-/// The port routers listen on unless told otherwise, TCP and UDP.
+/// The default port of routers, TCP and UDP.
 pub const DEFAULT_PORT: u16 = 6783;
 
 /// The body of every answer with a status of 400 or above.
@@ -132,7 +132,7 @@ pub struct Refusal {
     pub hint: Option<String>,
 }
 
-/// `POST /connect`: dial these peers, again and again until they answer.
+/// `POST /connect`: dial these peers, retrying until they answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Connect {
@@ -154,7 +154,7 @@ pub struct Forget {
 /// Answer to `POST /reset-prepare`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandedOver {
-    /// The peer that has our address space; none if nobody was there to take it.
+    /// The peer that took our address space; none if no peer was available.
     #[serde(default)]
     pub heir: Option<PeerName>,
 }
@@ -175,7 +175,7 @@ pub struct Allocate {
     pub subnet: Option<Cidr>,
 }
 
-/// `PUT /ip/{container}`: exactly this address, which people chose.
+/// `PUT /ip/{container}`: claim a specific address, chosen by the user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Claim {
@@ -199,15 +199,14 @@ pub struct Addresses {
 
 /// Answer to `GET /holders/{ip}`: which containers of this host hold an address.
 ///
-/// At most one in the pool; outside of it nobody keeps two from holding the same.
+/// At most one for an address in the pool; outside the pool, nothing prevents duplicates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holders {
     /// In ascending order.
     pub containers: Vec<ContainerId>,
 }
 
-/// `PUT /pool`: see to it that addresses of this subnet can be had. Idempotent; other peers join by
-/// themselves.
+/// `PUT /pool`: ensure that addresses can be allocated from this subnet. Idempotent; other peers join automatically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddPool {
@@ -218,22 +217,22 @@ pub struct AddPool {
 /// Answer to `PUT /pool`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
-    /// The pool that the subnet is in: the subnet itself, or a larger one that was there.
+    /// The pool that contains the subnet: the subnet itself, or a larger existing pool.
     pub pool: Cidr,
 }
 
-/// `DELETE /pool`: have all peers forget this pool now; by itself it goes a day after it was used last.
+/// `DELETE /pool`: remove this pool from all peers now; otherwise it expires a day after its last use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RemovePool {
-    /// The pool, just as it was made.
+    /// The pool, exactly as it was created.
     pub pool: Cidr,
 }
 
-/// Answer to `GET /network` and `GET /network/{network}`: what attaching a container needs to know.
+/// Response to `GET /network` and `GET /network/{network}`: the parameters needed to attach a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
-    /// What all peers call it.
+    /// Its identifier on all peers.
     pub key: NetworkKey,
     /// Its number on the wire at present; 0 is the default network.
     pub number: u32,
@@ -247,22 +246,21 @@ pub struct Network {
     pub dns: Option<Ipv4Addr>,
     /// The domain names are in, with its trailing dot; none if DNS is off.
     pub domain: Option<String>,
-    /// Where an address comes from unless another subnet is asked for: of IPv4, or of IPv6 where there
-    /// is no range of IPv4; none if IPAM is off.
+    /// The subnet to allocate from by default: IPv4, or IPv6 if there is no IPv4 range; none if IPAM is off.
     pub default_subnet: Option<Cidr>,
-    /// Where a container gets an IPv6 address from beside that; none if there are no ranges of both.
+    /// The subnet for an additional IPv6 address; none unless there are ranges of both families.
     #[serde(default)]
     pub default_subnet6: Option<Cidr>,
-    /// The whole range addresses are given out of; none if IPAM is off.
+    /// The whole allocation range; none if IPAM is off.
     pub pool: Option<Cidr>,
-    /// The host's own addresses there that containers may have as their gateway to the rest of the world, see
+    /// The host's own addresses on the network that containers may use as their gateway to the outside, see
     /// [`Expose::gateway`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gateways: Vec<Cidr>,
 }
 
 impl Network {
-    /// All subnets that a container has an address of if it asks for nothing in particular.
+    /// The subnets in which a container gets an address by default.
     pub fn default_subnets(&self) -> impl Iterator<Item = Cidr> + use<> {
         [self.default_subnet, self.default_subnet6]
             .into_iter()
@@ -270,14 +268,13 @@ impl Network {
     }
 }
 
-/// `PUT /network/{network}/{user}`: this host has the network from here on, as long as anybody uses it.
+/// `PUT /network/{network}/{user}`: this host joins the network, and stays in it while it has users.
 ///
-/// A user is a container, which uses a network until it holds no address any more, or a network of
-/// Docker's, which does until it is removed.
+/// A user is either a container, until it releases its last address, or a Docker network, until it is removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JoinNetwork {
-    /// Whether containers of this user send multicast into the network; kept for whoever attaches them.
+    /// Whether this user's containers send multicast into the network; stored for the code that attaches them.
     #[serde(default = "yes")]
     pub multicast: bool,
 }
@@ -297,14 +294,14 @@ fn yes() -> bool {
 pub struct UsedNetwork {
     /// The network.
     pub network: Network,
-    /// As it was said when the user joined.
+    /// The value given when the user joined.
     pub multicast: bool,
 }
 
 /// Answer to `GET /networks/{user}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsedNetworks {
-    /// By key; none is no error.
+    /// Sorted by key; may be empty.
     pub networks: Vec<UsedNetwork>,
 }
 
@@ -315,32 +312,32 @@ pub struct NetworkUsers {
     pub users: Vec<ContainerId>,
 }
 
-/// `PUT /name`: one record more.
+/// `PUT /name`: add a record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddName {
     /// A name in the domain, or a bare label.
     pub name: String,
-    /// Who the name belongs to; the record goes when this container does.
+    /// The container that owns the name; the record is removed with it.
     pub container: ContainerId,
-    /// What the name stands for.
+    /// The address that the name resolves to.
     pub addr: IpAddr,
 }
 
-/// `DELETE /name`: drop own records that match all that is given.
+/// `DELETE /name`: remove this peer's records that match every given field.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveNames {
-    /// Records of this name; none = of any.
+    /// Records with this name; none = any.
     #[serde(default)]
     pub name: Option<String>,
-    /// Records of this container; none = of any.
+    /// Records of this container; none = any.
     #[serde(default)]
     pub container: Option<ContainerId>,
-    /// Records with this address; none = with any.
+    /// Records with this address; none = any.
     #[serde(default)]
     pub addr: Option<IpAddr>,
-    /// Only those that a stopped container would get back.
+    /// Only the suspended records of stopped containers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub suspended: bool,
 }
@@ -348,7 +345,7 @@ pub struct RemoveNames {
 /// Answer to `DELETE /name`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedNames {
-    /// How many records went.
+    /// How many records were removed.
     pub removed: u64,
 }
 
@@ -362,7 +359,7 @@ pub struct Found {
 /// `PUT /binding`: a container's interface has this MAC and these addresses, and no others. Other peers
 /// know where it is before it sends anything. Idempotent.
 ///
-/// It is forgotten when the container's last address is freed, or when there is no such port for a while.
+/// The binding is dropped when the container's last address is freed, or when the port has been missing for a while.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bind {
@@ -372,18 +369,18 @@ pub struct Bind {
     pub network: NetworkKey,
     /// Its MAC.
     pub mac: MacAddr,
-    /// The host's end of it, a port of the bridge; it need not be there yet.
+    /// The host's end of it, a port of the bridge; it need not exist yet.
     pub port: String,
     /// Its addresses, at most [`Bind::MAX_ADDRESSES`].
     pub addresses: Vec<IpAddr>,
 }
 
 impl Bind {
-    /// The most addresses of one interface.
+    /// Maximum number of addresses per interface.
     pub const MAX_ADDRESSES: usize = 64;
 }
 
-/// `DELETE /binding`: a container has no interface any more. That none was known is no error.
+/// `DELETE /binding`: a container no longer has an interface. Succeeds even if none was bound.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Unbind {
@@ -399,13 +396,13 @@ pub struct Expose {
     pub cidr: Cidr,
     /// Whether traffic between the subnet and the rest of the world is masqueraded.
     pub masquerade: bool,
-    /// Whether the host is from now on the containers' way to the rest of the world: then they see who comes by a
-    /// published port or a service by its own address.
+    /// Whether the host becomes the containers' gateway to the outside. They then see the real source address of
+    /// clients that connect through a published port or a service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub gateway: bool,
 }
 
-/// `DELETE /expose`: take such an address back.
+/// `DELETE /expose`: remove an exposed address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Hide {
@@ -419,29 +416,29 @@ pub struct Hide {
 pub enum LogLevel {
     /// Errors only.
     Error,
-    /// What somebody should look at, too.
+    /// Also warnings.
     Warning,
-    /// What changed, too.
+    /// Also state changes.
     Info,
-    /// All that helps to find a fault.
+    /// Everything that helps with debugging.
     Debug,
 }
 
-/// What a router is to log from now on.
+/// The router's new log level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetLogLevel {
     /// Lines of this level and above.
     pub level: LogLevel,
 }
 
-/// What a router was started with.
+/// The settings that the router was started with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// Every setting of `weft launch`.
     pub settings: Vec<Setting>,
 }
 
-/// `PUT /settings/{name}`: a value that holds until the router is reloaded or restarted.
+/// `PUT /settings/{name}`: a value that applies until the router is reloaded or restarted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeSetting {
@@ -454,7 +451,7 @@ pub struct ChangeSetting {
 pub struct Setting {
     /// The long flag without its dashes, or `peers`.
     pub name: String,
-    /// As it would be typed, lists with commas; of a password only that there is one.
+    /// As it would be typed, lists with commas; for a password, only that one is set.
     pub value: String,
     /// `default`, `command line`, `weft set`, a variable, or a key with the path of the configuration file.
     pub from: String,

@@ -1,12 +1,11 @@
-//! Text as people and their editors write it, turned into what they mean.
+//! Normalizes values as users and their editors write them.
 //!
-//! A value may come from a file that Windows saved, from a variable that holds such a file, or out of a
-//! list with other separators than ours. Whoever reads a setting reads it through these functions, so
-//! that all settings agree.
+//! A value may come from a file saved on Windows, from a variable that holds such a file, or from a list with unusual
+//! separators. Every setting is read through these functions, so that all behave alike.
 
 use std::path::{Path, PathBuf};
 
-/// The text of a file, whatever it was saved as: UTF-8, UTF-16, or Windows' Western code page.
+/// Decodes a file saved as UTF-8, UTF-16, or Windows' Western code page.
 pub fn decoded(bytes: &[u8]) -> String {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.as_chunks().0.iter().copied().map(unit);
@@ -23,8 +22,8 @@ pub fn decoded(bytes: &[u8]) -> String {
     }
 }
 
-/// The text of a variable, which may hold such a file; a shell leaves out its zero bytes. None if
-/// nobody can tell any more what it was.
+/// Decodes a variable, which may hold such a file with its zero bytes stripped by the shell. None if the original text
+/// cannot be recovered.
 pub fn decoded_variable(bytes: &[u8]) -> Option<String> {
     match bytes {
         [0xff, 0xfe, rest @ ..] | [0xfe, 0xff, rest @ ..] => rest.is_ascii().then(|| narrow(rest)),
@@ -47,12 +46,12 @@ fn narrow(bytes: &[u8]) -> String {
     }
 }
 
-/// A value without what surrounds it by accident: blanks, line ends, a byte order mark.
+/// Strips stray surrounding characters: blanks, line ends, a byte order mark.
 pub fn trimmed(text: &str) -> &str {
     text.trim_matches(is_around)
 }
 
-/// The same, also without quotation marks around it, which `docker run --env-file` leaves there.
+/// Also strips surrounding quotes, which `docker run --env-file` keeps.
 pub fn unquoted(text: &str) -> &str {
     let text = trimmed(text);
     let inner = ['"', '\''].into_iter().find_map(|mark| {
@@ -62,8 +61,8 @@ pub fn unquoted(text: &str) -> &str {
     inner.map_or(text, trimmed)
 }
 
-/// A value without a remark behind it, as in `6783 # as usual`: files of variables keep what a shell leaves out. A number
-/// is no remark, as in `web #1`.
+/// Strips a trailing comment, as in `6783 # as usual`: environment files keep what a shell would drop. A number is not
+/// a comment, as in `web #1`.
 pub fn without_remark(text: &str) -> &str {
     let (mut quoted, mut before) = (None, ' ');
     for (at, c) in text.char_indices() {
@@ -91,7 +90,7 @@ pub fn listed(text: &str) -> impl Iterator<Item = &str> {
     words.filter(|word| !word.is_empty())
 }
 
-/// What is in the brackets of a list, as JSON and YAML write it; those of an IPv6 address stay.
+/// Strips the brackets of a JSON or YAML list, but not those of an IPv6 address.
 fn in_brackets(text: &str) -> &str {
     let inner = text
         .strip_prefix('[')
@@ -116,7 +115,7 @@ pub fn socket(path: PathBuf) -> PathBuf {
     }
 }
 
-/// The one line a secret is: the first that is not blank.
+/// Extracts a secret: the first line that is not blank.
 pub fn secret(text: &str) -> &str {
     let mut lines = text.split(['\r', '\n']).map(trimmed);
     lines.find(|line| !line.is_empty()).unwrap_or_default()
@@ -129,7 +128,7 @@ fn is_around(c: char) -> bool {
 const BYTE_ORDER_MARK: char = '\u{feff}';
 /// Comes along when a value is copied from a web page.
 const ZERO_WIDTH_SPACE: char = '\u{200b}';
-/// What the bytes from 0x80 to 0x9f are there; the others are as in Unicode.
+/// The Windows-1252 characters for bytes 0x80 to 0x9f; the other bytes match Unicode.
 const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Calls about addresses and the pools they are of.
+//! Calls about addresses and their pools.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use crate::types::{AddPool, Address, Addresses, Allocate, Claim, Holders, Pool, 
 use crate::{Cidr, ContainerId, routes};
 
 impl Client {
-    /// An address for a container, from the default subnet if none is named. Waits for one.
+    /// Allocate an address for a container, by default from the default subnet. Waits until one is available.
     pub async fn allocate(&self, container: &ContainerId, subnet: Option<Cidr>) -> Called<Cidr> {
         let path = routes::ip(container);
         let answer: Address = self
@@ -19,7 +19,7 @@ impl Client {
         Ok(answer.cidr)
     }
 
-    /// Exactly this address for a container. Waits until it is known to be free.
+    /// Claim a specific address for a container. Waits until it is known to be free.
     pub async fn claim(&self, container: &ContainerId, cidr: Cidr) -> Called<Cidr> {
         let path = routes::ip(container);
         let answer: Address = self.ask_peers(Method::PUT, &path, &Claim { cidr }).await?;
@@ -43,7 +43,7 @@ impl Client {
         self.delete(&routes::ip_addr(container, addr)).await
     }
 
-    /// Free all addresses of a container; says which they were.
+    /// Free all addresses of a container, and return them.
     pub async fn free_all(&self, container: &ContainerId) -> Called<Vec<Cidr>> {
         let path = routes::ip(container);
         let answer: Addresses = self.ask(Method::DELETE, &path, NOTHING).await?;
@@ -58,7 +58,7 @@ impl Client {
             .map(drop)
     }
 
-    /// See to it that addresses of a subnet can be had; the pool it is in.
+    /// Ensure that addresses can be allocated from a subnet; returns the pool that contains it.
     ///
     /// # Errors
     /// See [`CallError`](super::CallError); 409 if a pool lies inside the subnet.
@@ -68,10 +68,10 @@ impl Client {
         Ok(answer.pool)
     }
 
-    /// Have all peers forget a pool that nobody needs. Waits for them.
+    /// Remove an unused pool from all peers, and wait for them.
     ///
     /// # Errors
-    /// See [`CallError`](super::CallError); 404 if there is none, 409 if somebody needs it.
+    /// See [`CallError`](super::CallError); 404 if there is no such pool, 409 if it is in use.
     pub async fn remove_pool(&self, pool: Cidr) -> Called<()> {
         let body = emit(routes::POOL, Some(&RemovePool { pool }))?;
         let answered = self.call(Method::DELETE, routes::POOL, body, Waits::Peers);

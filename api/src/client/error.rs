@@ -1,4 +1,4 @@
-//! Why a call fails, in words for the person who typed it.
+//! Errors of API calls, worded for the user.
 
 use std::io::Error as IoError;
 use std::path::PathBuf;
@@ -9,16 +9,16 @@ use thiserror::Error;
 use super::{MAX_ANSWER, UNKNOWN_STATUS};
 use crate::types::Refusal;
 
-/// Why a call came back without what was asked for.
+/// Why a call failed.
 #[derive(Debug, Error)]
 pub enum CallError {
-    /// No socket, or nobody behind it.
+    /// The socket does not exist, or nothing listens on it.
     #[error("weft is not running (no router answers on {}): start it with `weft launch`", socket.display())]
     NotRunning {
         /// The socket tried.
         socket: PathBuf,
     },
-    /// The socket is not ours to open.
+    /// No permission to open the socket.
     #[error("no permission to open {}: run this as root", socket.display())]
     Permission {
         /// The socket tried.
@@ -29,7 +29,7 @@ pub enum CallError {
     Connect {
         /// The socket tried.
         socket: PathBuf,
-        /// What the system says.
+        /// The OS error.
         source: IoError,
     },
     /// The router did not answer in time.
@@ -37,16 +37,16 @@ pub enum CallError {
     Silent {
         /// The socket tried.
         socket: PathBuf,
-        /// How long was waited.
+        /// The timeout that expired.
         limit: Duration,
     },
-    /// The connection ended before the answer did.
+    /// The connection closed before the response was complete.
     #[error("the router ended the connection before it answered: is it stopping? ({source})")]
     Broken {
-        /// What happened to the connection.
+        /// The connection error.
         source: hyper::Error,
     },
-    /// The answer is longer than any answer should be.
+    /// The response exceeds the size limit.
     #[error("the answer to {path} is longer than {MAX_ANSWER} bytes")]
     TooLong {
         /// The path called.
@@ -59,10 +59,10 @@ pub enum CallError {
     Unreadable {
         /// The path called.
         path: String,
-        /// What is wrong with it.
+        /// The parse error.
         source: serde_json::Error,
     },
-    /// The router says no.
+    /// The router refused the request.
     #[error("{}", refusal.error)]
     Refused {
         /// HTTP status, 400 or above; 405 where the router does not know the call.
@@ -73,12 +73,12 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Whether the router says that there is no such thing.
+    /// Whether the router reported that the resource does not exist.
     pub const fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { status: 404, .. })
     }
 
-    /// Whether there is no router, or none that answers, so that the same call may succeed later.
+    /// Whether the router is down or unresponsive, so that a retry may succeed.
     pub const fn is_absence(&self) -> bool {
         matches!(
             self,
@@ -97,12 +97,12 @@ impl CallError {
         )
     }
 
-    /// Whether the router says that something else stands against it.
+    /// Whether the router reported a conflict.
     pub const fn is_conflict(&self) -> bool {
         matches!(self, Self::Refused { status: 409, .. })
     }
 
-    /// What to do about it, where the message does not say so itself.
+    /// A suggested fix, if the message does not include one.
     pub fn hint(&self) -> Option<&str> {
         let Self::Refused { refusal, .. } = self else {
             return None;

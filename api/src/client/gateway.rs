@@ -12,7 +12,7 @@ impl Client {
         self.get(routes::GATEWAYS).await
     }
 
-    /// Applies a gateway on all hosts, in place of the one with its name. Waits for an address as long as it takes.
+    /// Creates or replaces a gateway on all hosts. Waits indefinitely for an address.
     pub async fn apply_gateway(&self, gateway: &Gateway) -> Called<GatewayInfo> {
         self.ask_peers(Method::PUT, routes::GATEWAYS, gateway).await
     }
@@ -22,7 +22,7 @@ impl Client {
         self.delete(&routes::gateway(name)).await
     }
 
-    /// The routes that a container of this host gets by gateways. A router that knows no gateways has none.
+    /// The gateway routes of a local container. Empty if the router does not support gateways.
     pub async fn gateway_routes(&self, container: &ContainerId) -> Called<GatewayRoutes> {
         unless_older(self.get(&routes::gateway_routes(container)).await)
     }

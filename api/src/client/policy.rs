@@ -12,12 +12,12 @@ use crate::policy::{
 use crate::{ContainerId, routes};
 
 impl Client {
-    /// The policies that hold.
+    /// The policies in force.
     pub async fn policies(&self) -> Called<Policies> {
         self.get(routes::POLICIES).await
     }
 
-    /// Applies policies on all hosts, or says what they would select.
+    /// Applies policies on all hosts, or reports what they would select.
     pub async fn apply_policies(&self, request: &ApplyPolicies) -> Called<AppliedPolicies> {
         self.ask(Method::PUT, routes::POLICIES, Some(request)).await
     }
@@ -27,19 +27,19 @@ impl Client {
         self.delete(&routes::policy(name)).await
     }
 
-    /// Whether a conversation may begin.
+    /// Tests whether policies allow a new connection.
     pub async fn test_policies(&self, request: &TestPolicies) -> Called<TestedPolicies> {
         self.ask(Method::POST, routes::POLICIES_TEST, Some(request))
             .await
     }
 
-    /// What policies denied on this host lately.
+    /// The traffic that policies recently denied on this host.
     pub async fn denied_traffic(&self) -> Called<DeniedTraffic> {
         self.get(routes::POLICIES_DENIED).await
     }
 
-    /// Tells the labels of a container, those of its engine and those that were given by hand, as far as there is news of
-    /// them; and waits until what policies say of it is in force. A router that knows no policies has nothing to wait for.
+    /// Updates a container's engine labels and operator labels, where given, and waits until its policies are in force.
+    /// Does not wait if the router does not support policies.
     pub async fn set_labels(
         &self,
         container: &ContainerId,
@@ -54,7 +54,7 @@ impl Client {
         let body = emit(&path, Some(&request))?;
         let answer = self.call(Method::PUT, &path, body, Waits::Router).await;
         let answer = unless_older(answer)?;
-        // An older router says nothing of former labels.
+        // An older router does not return the former labels.
         match answer.is_empty() {
             true => Ok(FormerLabels::default()),
             false => parse(&path, &answer),

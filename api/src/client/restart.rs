@@ -1,5 +1,5 @@
-//! Calls about containers that start again. A router of a release that keeps nothing for them answers that there is no such
-//! path.
+//! Calls about restarted containers. A router whose release keeps no state for them answers that the path does not
+//! exist.
 
 use hyper::Method;
 
@@ -9,7 +9,7 @@ use crate::types::RemoveNames;
 use crate::{ContainerId, routes};
 
 impl Client {
-    /// Tells how a container was attached, for whoever attaches it again.
+    /// Records how a container was attached, so that it can be reattached the same way.
     pub async fn keep_attachment(
         &self,
         container: &ContainerId,
@@ -24,7 +24,7 @@ impl Client {
         unless_older(self.get(&routes::attachments(container)).await)
     }
 
-    /// Takes the names of a container away until it is attached again.
+    /// Suspends a container's names until it is attached again.
     pub async fn suspend_names(
         &self,
         container: &ContainerId,

@@ -12,13 +12,13 @@ impl Client {
         self.get(routes::SERVICES).await
     }
 
-    /// Applies a service on all hosts, in place of the one with its name. Waits for an address as long as it takes.
+    /// Creates or replaces a service on all hosts. Waits indefinitely for an address.
     pub async fn apply_service(&self, service: &Service) -> Called<ServiceInfo> {
         self.ask_peers(Method::PUT, routes::SERVICES, service).await
     }
 
-    /// Waits until a container of this host reaches services, for some seconds at most. With a router that knows no services
-    /// there is nothing to wait for.
+    /// Waits up to a few seconds until a local container can reach services. Does not wait if the router does not
+    /// support services.
     pub async fn reach_services(&self, container: &ContainerId) -> Called<()> {
         let path = routes::service_client(container);
         unless_older(self.tell(Method::GET, &path, NOTHING).await)

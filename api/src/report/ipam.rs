@@ -1,33 +1,33 @@
-//! What the report says of one pool of addresses.
+//! The part of the report that describes one address pool.
 
 use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
 
 use crate::{Cidr, ContainerId};
 
-/// Addresses.
+/// The state of one address pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ipam {
-    /// How the ring is, in the words of `weft status`.
+    /// The state of the ring, as `weft status` shows it.
     pub status: String,
     /// All addresses of the pool.
     pub range: Cidr,
     /// Where addresses come from unless another subnet is asked for.
     pub default_subnet: Cidr,
-    /// Who owns how much, ourselves first; empty before the ring exists.
+    /// Each peer's share, this peer first; empty before the ring exists.
     pub owners: Vec<Owner>,
     /// How many addresses are held on this host.
     pub active: u64,
     /// Who holds which address on this host.
     pub holders: Vec<Holder>,
-    /// Requests without an answer so far.
+    /// Requests that are still waiting.
     pub pending: Vec<Pending>,
-    /// Containers of this host whose address is another's.
+    /// Local containers whose address belongs to another container.
     pub conflicts: Vec<Conflict>,
-    /// Who decides that a peer is dead and who gets its addresses.
+    /// The peers that decide whether a peer is dead, and who gets its addresses.
     #[serde(default)]
     pub electors: Vec<Elector>,
-    /// Too few electors acknowledged of late what this peer owns, so it gives nothing new out.
+    /// Too few electors have recently acknowledged what this peer owns, so it makes no new allocations.
     #[serde(default)]
     pub fenced: bool,
     /// Peers out of reach that will be taken over; empty unless this peer is an elector.
@@ -35,31 +35,31 @@ pub struct Ipam {
     pub reclaims: Vec<Reclaim>,
 }
 
-/// One of those who decide about dead peers.
+/// A peer that votes on takeovers of dead peers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Elector {
-    /// Who.
+    /// The peer's name.
     pub peer: PeerName,
-    /// Its name for people.
+    /// Its nickname.
     pub nickname: String,
-    /// Whether it can be asked.
+    /// Whether it is reachable.
     pub reachable: bool,
-    /// Seconds since we asked for what it acknowledged last; none if it never did, or is us.
+    /// Seconds since we sent the last request that it acknowledged; none if it never did, or is this peer.
     pub acked_s: Option<u64>,
-    /// It refuses, because a decision is under way that may be about what we own.
+    /// It refuses, because a pending decision may affect what we own.
     pub refuses: bool,
 }
 
-/// A peer out of reach whose addresses will be another's.
+/// An unreachable peer whose addresses will be taken over.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reclaim {
-    /// Who.
+    /// The peer's name.
     pub peer: PeerName,
-    /// Its name for people.
+    /// Its nickname.
     pub nickname: String,
-    /// For how many seconds we have not heard of it.
+    /// Seconds since we last heard of it.
     pub silent_s: u64,
-    /// For how many more seconds we do not vote to take it over.
+    /// Seconds until we may vote to take it over.
     pub left_s: u64,
     /// Whether enough electors are within reach to decide it.
     pub quorum: bool,
@@ -68,15 +68,15 @@ pub struct Reclaim {
 /// A peer's part of the ring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
-    /// Who.
+    /// The peer's name.
     pub peer: PeerName,
-    /// Its name for people.
+    /// Its nickname.
     pub nickname: String,
-    /// How many addresses it owns, given out or not.
+    /// How many addresses it owns, allocated or not.
     pub addresses: u64,
     /// The same in thousandths of the pool.
     pub permille: u16,
-    /// Whether it can be asked for some.
+    /// Whether it can be asked for addresses.
     pub reachable: bool,
 }
 
@@ -89,10 +89,10 @@ pub struct Holder {
     pub cidr: Cidr,
 }
 
-/// A request that waits.
+/// A pending request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pending {
-    /// For whom.
+    /// The container that it is for.
     pub container: ContainerId,
     /// What it asks for, in words.
     pub wants: String,
@@ -100,15 +100,15 @@ pub struct Pending {
     pub waits_for: String,
 }
 
-/// A container whose address belongs to another since two rings met.
+/// A container that lost its address to another when two rings were reconciled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conflict {
-    /// The container that is cut from the network.
+    /// The container that is disconnected from the network.
     pub container: ContainerId,
     /// Its address.
     pub cidr: Cidr,
     /// The peer whose container keeps it.
     pub holder: PeerName,
-    /// That peer's name for people.
+    /// That peer's nickname.
     pub nickname: String,
 }

@@ -1,22 +1,22 @@
-//! The passwords of the network: which let peers in, and how they are replaced.
+//! The network's passwords, and how they are rotated.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The passwords that let a peer in.
+/// The passwords that peers can join with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Passwords {
-    /// All of them; none if anybody may come in.
+    /// Empty if anyone may join.
     pub passwords: Vec<PasswordInfo>,
     /// How many hosts are within reach, this one included.
     pub hosts: usize,
 }
 
-/// One password, without itself.
+/// A password's metadata, without the secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PasswordInfo {
-    /// What it is called: eight hex digits.
+    /// Its id: eight hex digits.
     pub id: String,
     /// When it was added, Unix seconds; none for the one that hosts were launched with.
     pub since: Option<u64>,
@@ -24,7 +24,7 @@ pub struct PasswordInfo {
     pub hosts: usize,
 }
 
-/// Another password that lets a peer in.
+/// An additional password that peers can join with.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddPassword {
     /// The password.
@@ -37,7 +37,7 @@ impl fmt::Debug for AddPassword {
     }
 }
 
-/// What a password is called that was added.
+/// The id of a newly added password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddedPassword {
     /// Eight hex digits.
@@ -47,20 +47,20 @@ pub struct AddedPassword {
 /// How a password is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RemovePassword {
-    /// Even if there are hosts that know no other one.
+    /// Remove it even if some hosts have no other password.
     #[serde(default)]
     pub force: bool,
 }
 
-/// `POST /revoke`: hosts that are to be out for good, though they know the password.
+/// `POST /revoke`: ban hosts permanently, even though they know the password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Revoke {
     /// Names or nicknames.
     pub hosts: Vec<String>,
-    /// The password that lets all others in from then on, in place of those there are.
+    /// The new password for the remaining hosts, which replaces all current ones.
     pub password: String,
-    /// Even if there are others that cannot be told of it.
+    /// Proceed even if some of the remaining hosts cannot be notified.
     #[serde(default)]
     pub force: bool,
 }
@@ -73,10 +73,10 @@ impl fmt::Debug for Revoke {
     }
 }
 
-/// What came of shutting hosts out.
+/// The result of revoking hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revoked {
-    /// What the new password is called: eight hex digits.
+    /// The new password's id: eight hex digits.
     pub id: String,
     /// How many hosts get it, this one included.
     pub hosts: usize,
