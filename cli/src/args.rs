@@ -1,7 +1,7 @@
 //! The arguments of every command but `launch`, as typed.
 //!
-//! Names and order of arguments are Weave Net's where it has the command. Texts here are the help
-//! people read, so they are written for them.
+//! Argument names and order follow Weave Net for the commands that it has. The doc comments here are the help text, so
+//! they are written for users.
 #![allow(
     rustdoc::broken_intra_doc_links,
     reason = "the texts are help for people, who read [:PORT] as optional"
@@ -403,8 +403,7 @@ pub struct DnsArgsArgs {
 
 /// An operand of `attach` and `detach`.
 ///
-/// One list for both kinds, because a parser that goes by position cannot tell a lone container from
-/// a lone address.
+/// Both kinds share one list, because a positional parser cannot tell a lone container from a lone address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AddressOrTarget {
     /// An address.

@@ -1,5 +1,4 @@
-//! Putting containers and the host on the network and taking them off, with a word where it takes long
-//! or does nothing.
+//! Attaches and detaches containers and the host, with a note if that is slow or has no effect.
 
 use std::time::Duration;
 
@@ -110,7 +109,7 @@ impl Caller {
         }
     }
 
-    /// Waits for addresses of a container; says for what, if it takes long.
+    /// Waits for a container's addresses; if that takes long, prints the reason.
     pub(crate) async fn patiently<T>(
         &mut self,
         id: impl AsyncFnOnce() -> Option<ContainerId>,
@@ -126,7 +125,7 @@ impl Caller {
         }
     }
 
-    /// Says what a request for an address waits for.
+    /// Prints what an address request is waiting for.
     async fn waits(&mut self, id: Option<&ContainerId>) {
         let Ok(report) = self.client.status().await else {
             return;
@@ -147,7 +146,7 @@ impl Caller {
         ));
     }
 
-    /// The error, with who has the address where somebody has it.
+    /// Adds the address's current holder, if any, to the error.
     async fn with_holder(&self, error: anyhow::Error, asked: &[AddressSpec]) -> anyhow::Error {
         if !call(&error).is_some_and(CallError::is_conflict) {
             return error;
@@ -164,14 +163,14 @@ impl Caller {
     }
 }
 
-/// Whether a container of Docker's asks weft for names; none if there is no resolver, or no telling.
+/// Whether a Docker container uses weft's resolver; none if there is no resolver, or it cannot be determined.
 async fn asks_weft(client: &Client, container: &str) -> Option<bool> {
     let resolver = client.network().await.ok()?.dns?;
     let docker = Docker::open().await.ok()?;
     weft_plugin::resolver::is_asked_by(&docker, container, resolver).await
 }
 
-/// Who has an address, in words; none if nobody says so.
+/// Describes the holder of an address; none if it is unknown.
 async fn holder(client: &Client, cidr: Cidr) -> Option<String> {
     let here = client.holders(cidr.addr()).await.unwrap_or_default();
     if let Some(id) = here.first() {
@@ -186,7 +185,7 @@ async fn holder(client: &Client, cidr: Cidr) -> Option<String> {
     elsewhere(&client.status().await.ok()?, cidr)
 }
 
-/// The container of another host that has an address, as far as names and MACs tell.
+/// The remote container that has an address, judging by names and MACs.
 fn elsewhere(report: &Report, cidr: Cidr) -> Option<String> {
     let names = report.dns.iter().flat_map(|dns| &dns.entries);
     let mut named = names.filter(|entry| entry.address == cidr.addr());
@@ -200,7 +199,7 @@ fn elsewhere(report: &Report, cidr: Cidr) -> Option<String> {
     Some(format!("{who} on {} has it", nickname(report, peer)))
 }
 
-/// How long somebody looks at a command that says nothing.
+/// How long a command waits before it prints why.
 const SILENT_WAIT: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

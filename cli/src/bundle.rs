@@ -1,7 +1,7 @@
-//! `weft report --bundle`: one text file with all that somebody needs who looks into a fault from afar.
+//! `weft report --bundle`: one text file with everything needed to diagnose a fault remotely.
 //!
-//! What weft says of itself holds no passwords and keys. Of the host it has interfaces, routes, firewall and logs; the
-//! environment and the command lines of processes, which may hold secrets, are left out.
+//! weft's own data contains no passwords or keys. The host data covers interfaces, routes, firewall and logs; the
+//! environment and command lines of processes, which may hold secrets, are left out.
 
 use std::fmt::Write as _;
 use std::fs::OpenOptions;
@@ -21,7 +21,7 @@ use crate::caller::{Caller, Done};
 use crate::check::Outcome;
 use crate::output::Paint;
 
-/// What is asked of the host.
+/// The commands that are run on the host.
 const COMMANDS: &[&str] = &[
     "uname -a",
     "cat /etc/os-release",
@@ -46,11 +46,11 @@ const COMMANDS: &[&str] = &[
 ];
 /// How long one of them may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes that are kept of what one prints, the last ones.
+/// How many bytes of a command's output are kept, counted from the end.
 const MAX_PRINTED: usize = 1 << 20;
 
 impl Caller {
-    /// Writes all that helps with a fault into a file that only its owner reads.
+    /// Writes the diagnostic bundle to a file that only its owner can read.
     pub(crate) async fn bundle(&mut self, file: &Path) -> Done {
         let text = everything(&self.client).await;
         if file == Path::new("-") {
@@ -72,11 +72,11 @@ impl Caller {
     }
 }
 
-/// The whole text. What cannot be had says why in its place.
+/// The whole bundle. A section that is unavailable shows the reason instead.
 async fn everything(client: &Client) -> String {
     let mut text = String::new();
     let mut add = |title: &str, body: &str| {
-        // A string takes everything.
+        // Writing to a string cannot fail.
         let _ = writeln!(text, "==== {title}\n{}\n", body.trim_end());
     };
     add("weft", env!("CARGO_PKG_VERSION"));
@@ -100,7 +100,7 @@ fn said<E: std::fmt::Display>(result: Result<String, E>) -> String {
     result.unwrap_or_else(|error| format!("not to be had: {error}"))
 }
 
-/// What a command prints, on both streams. Nothing else happens in this program meanwhile.
+/// A command's standard output and error. Blocks the whole program while it runs.
 fn output(command: &str) -> String {
     let started = Command::new("sh")
         .args([
@@ -124,7 +124,7 @@ fn output(command: &str) -> String {
         send.send(text)
     });
     let printed = printed.recv_timeout(TIMEOUT);
-    // One that has ended cannot be killed.
+    // This fails if the process has already exited.
     let _ = child.kill();
     let _ = child.wait();
     let Ok(printed) = printed else {

@@ -1,4 +1,4 @@
-//! Whom commands call, where they print, and why one did not do what it says.
+//! The client and output that commands share, and their errors.
 
 use serde::Serialize;
 use thiserror::Error;
@@ -6,7 +6,7 @@ use weft_api::{CallError, Client};
 
 use crate::{Output, exit};
 
-/// What was asked for is not there.
+/// The requested item does not exist.
 #[derive(Debug, Error)]
 #[error("{0}")]
 pub(crate) struct Missing(pub(crate) String);
@@ -25,14 +25,14 @@ pub(crate) fn exit_code(error: &anyhow::Error) -> u8 {
     }
 }
 
-/// Whom to call and where to print.
+/// The router client and the output of a command.
 pub(crate) struct Caller {
     pub(crate) client: Client,
     pub(crate) output: Output,
 }
 
 impl Caller {
-    /// Says things beside the result.
+    /// Prints notes alongside the result.
     pub(crate) fn explain(&mut self, notes: &[String]) {
         notes.iter().for_each(|note| self.output.note(note));
     }

@@ -1,4 +1,4 @@
-//! `weft capture`: frames of a container, or those that go to another host, in a file for Wireshark.
+//! `weft capture`: writes the frames of a container, or those sent to another host, to a file for Wireshark.
 
 mod pcapng;
 
@@ -37,7 +37,7 @@ Examples:
   weft capture db -w db.pcapng       what db says and hears, until Ctrl-C
   weft capture host2 | tshark -r -   what goes to host2 and comes from there, as it does";
 
-/// Writes frames until it was told to end, or nobody reads any more; says how many, and how many were lost.
+/// Writes frames until stopped or until the reader goes away; returns how many were written and lost.
 pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Result<(u64, u64)> {
     if args.write.is_none() && io::stdout().is_terminal() {
         bail!(
@@ -47,7 +47,7 @@ pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Resu
     let report = client.status().await?;
     let mut wanted = macs(&report, args.who.as_deref())?;
     let mut frames = Frames::open(Detail::Everything, &report).await?;
-    // The file may hold an earlier capture, which is lost only to a new one.
+    // The file may hold an earlier capture, so overwrite it only once the new one can start.
     let out: Box<dyn Write> = match &args.write {
         Some(path) => Box::new(File::create(path).context(NOT_WRITTEN)?),
         None => Box::new(io::stdout()),
@@ -66,7 +66,7 @@ pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Resu
                 file.frame(&frame.port, SystemTime::now(), &frame.bytes)
             }
             _ = looks.tick() => {
-                // Containers come, and have other MACs when they come again.
+                // Containers come and go, and have new MACs after a restart.
                 if let Ok(report) = client.status().await {
                     wanted = macs(&report, args.who.as_deref()).unwrap_or(wanted);
                     frames.follow(&report).await?;
@@ -76,7 +76,7 @@ pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Resu
             _ = tokio::signal::ctrl_c() => break,
         };
         match written {
-            // Whoever read has read enough.
+            // The reader closed the pipe.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                 return Ok((count, frames.lost()));
             }
@@ -87,7 +87,7 @@ pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Resu
     Ok((count, frames.lost()))
 }
 
-/// The MACs that are meant; none for all there are.
+/// The MACs to capture; none means all.
 fn macs(report: &Report, who: Option<&str>) -> anyhow::Result<Option<BTreeSet<MacAddr>>> {
     let Some(who) = who else {
         return Ok(None);
@@ -109,7 +109,7 @@ fn macs(report: &Report, who: Option<&str>) -> anyhow::Result<Option<BTreeSet<Ma
     }
 }
 
-/// Whether a frame is from or for one of these, or for all.
+/// Whether a frame is from or to one of these MACs, or is broadcast or multicast.
 fn is_of(frame: &[u8], wanted: Option<&BTreeSet<MacAddr>>) -> bool {
     let Some(wanted) = wanted else {
         return true;
@@ -121,7 +121,7 @@ fn is_of(frame: &[u8], wanted: Option<&BTreeSet<MacAddr>>) -> bool {
 }
 
 const NOT_WRITTEN: &str = "cannot write the frames";
-/// How often names and ports are looked at again, and frames are handed on.
+/// How often names and ports are refreshed, and the output is flushed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

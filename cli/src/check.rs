@@ -1,4 +1,4 @@
-//! `weft check`: what is wrong between the hosts of a network, by what each of them says of itself.
+//! `weft check`: finds problems between the hosts of a network, from the status that each reports.
 //!
 //! `findings` is a pure function of the survey. One finding is one line: where, what, and what to do.
 
@@ -13,16 +13,16 @@ use crate::flag_parsers;
 use crate::greeting::OPEN;
 use crate::output::{Paint, count, joined};
 
-/// One thing that is not well.
+/// One problem.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// The hosts it is about.
+    /// The affected hosts.
     pub hosts: Vec<String>,
     /// What it is, and what to do about it.
     pub problem: String,
 }
 
-/// What was looked at, and what was found.
+/// What was checked, and what was found.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Outcome {
     /// How many hosts answered.
@@ -31,12 +31,12 @@ pub struct Outcome {
     pub links: usize,
     /// How many hosts run each version.
     pub versions: BTreeMap<String, usize>,
-    /// What is not well.
+    /// The problems found.
     pub findings: Vec<Finding>,
 }
 
 impl Finding {
-    /// Whether another look found the same. Times and sizes in it may be others by then.
+    /// Whether another check found the same problem, ignoring numbers such as times and sizes.
     pub fn is_again(&self, other: &Self) -> bool {
         let words = |problem: &str| problem.replace(|c: char| c.is_ascii_digit(), "");
         self.hosts == other.hosts && words(&self.problem) == words(&other.problem)
@@ -44,9 +44,9 @@ impl Finding {
 }
 
 impl Outcome {
-    /// Draws the conclusions.
+    /// Analyses a survey.
     pub fn new(mut survey: Survey) -> Self {
-        // They answered in any order, and two looks are compared.
+        // Hosts answer in any order; sort them so that two checks can be compared.
         survey
             .hosts
             .sort_by(|a, b| (&a.nickname, a.name).cmp(&(&b.nickname, b.name)));
@@ -62,7 +62,7 @@ impl Outcome {
         }
     }
 
-    /// The conclusions about one host, by its nickname or its peer name; none if there is no such host.
+    /// The findings for one host, given by nickname or peer name; none if there is no such host.
     pub fn about(survey: Survey, host: &str) -> Option<Self> {
         let silent = survey.silent.iter().map(|h| (h.name, &h.nickname));
         let known = survey.hosts.iter().map(|h| (h.name, &h.nickname));
@@ -100,12 +100,12 @@ impl Outcome {
     }
 }
 
-/// Everything that is not well, the gravest first.
+/// All problems, the most serious first.
 fn findings(survey: &Survey) -> Vec<Finding> {
     let hosts = &survey.hosts;
     let lost: Vec<Finding> = hosts.iter().flat_map(lost_targets).collect();
     let mut findings = Vec::new();
-    // Who is alone misses all others for the reason that it gives itself.
+    // An isolated host that already reports why need not list every other host as missing.
     if hosts.len() > 1 || lost.is_empty() {
         let port = most(hosts.iter().map(|host| host.port)).unwrap_or_default();
         findings.extend(survey.silent.iter().map(|host| silent(host, port)));
@@ -123,7 +123,7 @@ fn findings(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
-/// Other hosts listen at this port.
+/// `port` is the port that the other hosts listen on.
 fn silent(host: &weft_api::survey::Silent, port: u16) -> Finding {
     let name = match host.nickname.as_str() {
         "" => host.name.to_string(),
@@ -140,7 +140,7 @@ fn silent(host: &weft_api::survey::Silent, port: u16) -> Finding {
     Finding { hosts, problem }
 }
 
-/// Who tried to join and was refused: it may be one of those that are missed.
+/// Peers that tried to join and were refused: they may be among the missing hosts.
 fn turned_away(hosts: &[Host]) -> impl Iterator<Item = Finding> {
     let mut refused = BTreeMap::<(IpAddr, &str), Vec<String>>::new();
     for host in hosts {
@@ -186,7 +186,7 @@ fn is_up(a: &Host, b: &Host) -> bool {
     established(a, b).is_some() || established(b, a).is_some()
 }
 
-/// What is not well between two hosts. In a large mesh most pairs have no connection, which is as it should be.
+/// The problem between two hosts, if any. In a large mesh it is normal for most pairs to have no connection.
 fn between(a: &Host, b: &Host) -> Option<Finding> {
     let problem = problem_between(a, b)?;
     let hosts = vec![a.nickname.clone(), b.nickname.clone()];
@@ -196,7 +196,7 @@ fn between(a: &Host, b: &Host) -> Option<Finding> {
 fn problem_between(a: &Host, b: &Host) -> Option<String> {
     if !is_up(a, b) {
         let all = links(a, b).chain(links(b, a));
-        // One that got further has more to say.
+        // The connection that got furthest is the most informative.
         let said = all.filter(|c| !c.info.is_empty() && !is_meant(&c.info));
         let said = said.min_by_key(|connection| connection.state)?;
         return Some(with_remedy(&said.info, b.port));
@@ -214,7 +214,7 @@ fn problem_between(a: &Host, b: &Host) -> Option<String> {
     Some(with_remedy(info, b.port))
 }
 
-/// What a connection says of itself, and what to do where it does not say that.
+/// A connection's status text, with a remedy added if it lacks one.
 fn with_remedy(info: &str, port: u16) -> String {
     if info.starts_with("waiting for a UDP heartbeat") {
         return format!("{info}: open UDP between them, both ways");
@@ -227,14 +227,14 @@ fn with_remedy(info: &str, port: u16) -> String {
     }
 }
 
-/// Whether a connection is missing because nobody needs it.
+/// Whether a connection is absent on purpose.
 fn is_meant(info: &str) -> bool {
     ["not needed any more", "connection limit reached"]
         .iter()
         .any(|meant| info.contains(meant))
 }
 
-/// Peers that a host was told to connect to, and that no host here is.
+/// A host's unconnected targets that lead to no known peer.
 fn lost_targets(host: &Host) -> impl Iterator<Item = Finding> {
     let lost = host.targets.iter().filter(|target| {
         !target.connected && !target.ourselves && target.peer.is_none() && !target.info.is_empty()
@@ -258,7 +258,7 @@ fn mtus(hosts: &[Host]) -> Option<Finding> {
     })
 }
 
-/// Clocks that differ from the middle one.
+/// Clocks that differ from the median.
 fn clocks(hosts: &[Host]) -> impl Iterator<Item = Finding> {
     let mut ahead: Vec<i64> = hosts.iter().map(|host| host.ahead_ms).collect();
     ahead.sort_unstable();
@@ -287,7 +287,7 @@ fn names(hosts: &[Host]) -> Option<Finding> {
     })
 }
 
-/// The value that most have.
+/// The most common value.
 fn most<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
     let mut counts = BTreeMap::<T, usize>::new();
     for value in values {
@@ -309,10 +309,10 @@ fn waiting(host: &Host) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// What hosts warn of, each thing once.
+/// The hosts' warnings, deduplicated.
 fn warnings(hosts: &[Host]) -> Vec<Finding> {
     let mut said = BTreeMap::<&str, BTreeSet<&str>>::new();
-    // That anybody may join can be meant, and `weft status` says it; `mtus` has what hosts say of each other's.
+    // An open network may be intentional, and `weft status` reports it; `mtus` covers the MTU warnings.
     let is_new = |warning: &&String| *warning != OPEN && !warning.contains(" has MTU ");
     for host in hosts {
         for warning in host.warnings.iter().filter(is_new) {
@@ -326,7 +326,7 @@ fn warnings(hosts: &[Host]) -> Vec<Finding> {
     findings.collect()
 }
 
-/// How far a clock may be off: answers that take long make it look that much.
+/// The tolerated clock skew: slow responses can look like this much skew.
 const MAX_SKEW_MS: i64 = 5000;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Settings from a file, `/etc/weft/weft.toml`, for what neither a flag nor a variable says.
+//! Settings from a file, `/etc/weft/weft.toml`, used where no flag or variable is given.
 //!
 //! Its keys are the long flags of `weft launch`, and `peers`:
 //!
@@ -17,7 +17,7 @@ use anyhow::{Context, bail};
 use clap::Arg;
 use serde_json::Value;
 
-/// Where the file is; an empty value stands for none.
+/// The variable with the file's path; an empty value disables the file.
 const VARIABLE: &str = "WEFT_CONFIG";
 pub(crate) const USUAL: &str = "/etc/weft/weft.toml";
 
@@ -29,7 +29,7 @@ pub(crate) struct ConfigFile {
 }
 
 impl ConfigFile {
-    /// Reads the file that `WEFT_CONFIG` names, or the usual one if it is there.
+    /// Reads the file that `WEFT_CONFIG` names, or the default file if it exists.
     pub(crate) fn read() -> anyhow::Result<Self> {
         match std::env::var_os(VARIABLE) {
             Some(path) if path.is_empty() => Ok(Self::default()),
@@ -58,19 +58,19 @@ impl ConfigFile {
         Ok(Self { path, settings })
     }
 
-    /// What the file says of an argument, and how people find it there.
+    /// The file's values for an argument, and a description of where they are.
     pub(crate) fn get(&self, arg: &Arg) -> Option<(&[String], String)> {
         let key = key(arg)?;
         let values = self.settings.get(&key)?;
         Some((values, format!("{key} in {}", self.path.display())))
     }
 
-    /// Takes a key for one that is not there.
+    /// Ignores a key.
     pub(crate) fn leave_out(&mut self, key: &str) {
         self.settings.remove(key);
     }
 
-    /// Looks for keys that none of these arguments has.
+    /// Fails on a key that matches none of these arguments.
     pub(crate) fn check<'a>(&self, args: impl Iterator<Item = &'a Arg>) -> anyhow::Result<()> {
         let known: Vec<String> = args.filter_map(key).collect();
         if let Some(key) = self.settings.keys().find(|key| !known.contains(key)) {
@@ -87,7 +87,7 @@ fn is_missing(path: &Path) -> bool {
     fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
-/// What an argument is called in the file.
+/// An argument's key in the file.
 fn key(arg: &Arg) -> Option<String> {
     if arg.is_positional() {
         return Some(arg.get_id().as_str().to_owned());

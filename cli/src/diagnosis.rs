@@ -1,4 +1,4 @@
-//! The commands that look for what is wrong: `ping`, `trace`, `check` and `status --check`.
+//! The diagnostic commands: `ping`, `trace`, `check` and `status --check`.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::output::lines;
 use crate::ping;
 use crate::trace::{Trace, trace};
 
-/// A problem counts only if it is still there after this time.
+/// A problem counts only if it persists this long.
 const SECOND_LOOK: Duration = Duration::from_secs(1);
 
 impl Caller {
-    /// The warnings alone.
+    /// Prints only the warnings.
     pub(crate) async fn status_check(&mut self) -> Done {
         let mut warnings = self.client.status().await?.warnings;
         warnings.retain(|warning| warning != OPEN);
@@ -39,7 +39,7 @@ impl Caller {
         loop {
             let mut outcome = self.look_around(args).await?;
             if !outcome.findings.is_empty() {
-                // What was just changing is settled by then.
+                // Let transient problems clear.
                 tokio::time::sleep(SECOND_LOOK).await;
                 let before = std::mem::replace(&mut outcome, self.look_around(args).await?);
                 outcome

@@ -1,4 +1,4 @@
-//! `weft dns-args`: the options that have a new container ask weft's resolver.
+//! `weft dns-args`: the options that make a new container use weft's resolver.
 
 use std::net::IpAddr;
 
@@ -13,14 +13,14 @@ use crate::weave_name;
 pub(crate) struct DnsOptions {
     dns: Option<IpAddr>,
     search: Option<String>,
-    /// Docker gives a container the host's domains only where it is told none.
+    /// Docker gives a container the host's search domains only if none are specified.
     host_search: Vec<String>,
 }
 
 impl DnsOptions {
-    /// Those for containers on a network.
+    /// The options for containers on a network.
     pub(crate) fn of(network: Network) -> Self {
-        // Scripts for Weave Net know one domain.
+        // Scripts for Weave Net expect a single domain.
         match weave_name::is_called() {
             true => Self::with(network, |_| Vec::new()),
             false => Self::with(network, domains_of_host),

@@ -18,7 +18,7 @@ use weft_plugin::setup::{self, DaemonSettings, Resolver, Setup, Undo, stand_in};
 
 use crate::args::setup::{SetupDockerArgs, SetupDockerPluginArgs};
 
-/// What a shell is told.
+/// The environment changes for a shell.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Env {
     pub(crate) shell: String,
@@ -60,7 +60,7 @@ pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
     Ok(env)
 }
 
-/// Whether somebody listens there, or does in a moment: the proxy of a router that was just started.
+/// Waits up to `timeout` for the proxy to listen, since its router may have only just started.
 async fn listens(proxy: &Path, timeout: Duration) -> io::Result<()> {
     let begin = Instant::now();
     loop {
@@ -75,7 +75,7 @@ async fn listens(proxy: &Path, timeout: Duration) -> io::Result<()> {
 
 fn led_to(proxy: &Path, current: Option<&str>, before: Option<String>) -> Env {
     let ours = format!("unix://{}", proxy.display());
-    // Once it is ours, what was before is known already.
+    // If the variable already points to our proxy, keep the value saved earlier.
     let before = match current {
         Some(current) if current == ours => before,
         other => other.map(str::to_owned),
@@ -111,7 +111,7 @@ fn restored(proxy: &Path, current: Option<&str>, before: Option<String>) -> anyh
     })
 }
 
-/// What a shell is to do that was led to the proxy of a router with this socket, when that has ended; none if it was not.
+/// Advice for restoring a shell that points to this router's proxy, once that has stopped; none for other shells.
 pub(crate) fn way_back(router: &Path) -> Option<String> {
     let ours = format!("unix://{}", socket_beside(router).display());
     (std::env::var(HOST).ok()? == ours).then(|| {
@@ -123,10 +123,10 @@ pub(crate) fn way_back(router: &Path) -> Option<String> {
     })
 }
 
-/// Where Docker is for this process. A shell that `weft env` led to a proxy which is gone is led back.
+/// The Docker socket for this process. If `weft env` pointed the shell at a proxy that is gone, uses the previous one.
 ///
 /// # Errors
-/// It is on another host.
+/// Docker is on another host.
 pub(crate) fn way_to_docker(proxy: &Path) -> Result<PathBuf, DockerError> {
     let [now, before] = [HOST, BEFORE].map(|name| std::env::var(name).ok());
     way(proxy, now.as_deref(), before.as_deref())
@@ -137,11 +137,11 @@ fn way(proxy: &Path, now: Option<&str>, before: Option<&str>) -> Result<PathBuf,
     if asked != proxy || std::os::unix::net::UnixStream::connect(proxy).is_ok() {
         return Ok(asked);
     }
-    // The proxy's Docker was on this host, wherever the shell looked before.
+    // The proxy's Docker was on this host, wherever the shell pointed before.
     Ok(socket(before).unwrap_or_else(|_| PathBuf::from(DOCKER_SOCKET)))
 }
 
-/// A word for a shell; what needs no quotes gets none.
+/// Quotes a word for a shell, if necessary.
 fn quoted(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/:._-@%+=".contains(c);
     if !text.is_empty() && text.chars().all(plain) {
@@ -150,7 +150,7 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// Does what `weft setup docker` says; returns what is worth a word.
+/// Runs `weft setup docker`; returns notes for the user.
 pub(crate) async fn setup(args: &SetupDockerArgs, router: &Client) -> anyhow::Result<Vec<String>> {
     let config = &args.config;
     let dockerd = Dockerd::find(Path::new(PID_FILE), config);
@@ -194,18 +194,18 @@ pub(crate) async fn setup(args: &SetupDockerArgs, router: &Client) -> anyhow::Re
     Ok(notes)
 }
 
-/// What is left when the set-up was undone.
+/// What remains after the setup is undone.
 struct Undone {
     notes: Vec<String>,
-    /// The containers that have the runtime still.
+    /// The containers that still use the runtime.
     users: Vec<String>,
-    /// Whether dockerd gives the runtime to no further container.
+    /// Whether dockerd has stopped giving the runtime to new containers.
     forgotten: bool,
 }
 
-/// Takes out again what it put in, except what containers cannot be started without.
+/// Undoes the setup, except for what containers need in order to start.
 async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyhow::Result<Undone> {
-    // Without a router it is taken for the usual one.
+    // Without a router, assume the default resolver.
     let resolver = resolver(router).await.unwrap_or_else(|_| Resolver {
         address: USUAL_RESOLVER,
         domain: USUAL_DOMAIN.to_owned(),
@@ -249,7 +249,7 @@ async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyho
     })
 }
 
-/// The same for a program that is about to be deleted: containers that have the runtime go on with runc alone.
+/// Undoes the setup for a program that is about to be deleted: containers that use the runtime fall back to runc.
 async fn uninstall(
     config: &Path,
     router: &Client,
@@ -318,7 +318,7 @@ async fn resolver(router: &Client) -> anyhow::Result<Resolver> {
     }
 }
 
-/// Does what `weft setup docker-plugin` says; returns what is worth a word.
+/// Runs `weft setup docker-plugin`; returns a note for the user.
 pub(crate) async fn setup_plugin(
     args: &SetupDockerPluginArgs,
     router: &Path,
@@ -345,7 +345,7 @@ pub(crate) async fn setup_plugin(
     })
 }
 
-/// Has a running dockerd read its configuration, and waits until it knows the runtime.
+/// Reloads a running dockerd, and waits until it knows the runtime.
 async fn taken(dockerd: Option<Dockerd>, config: &Path) -> anyhow::Result<&'static str> {
     let Some(dockerd) = dockerd else {
         return Ok("dockerd is not running; it reads this when it starts");
@@ -365,8 +365,7 @@ async fn taken(dockerd: Option<Dockerd>, config: &Path) -> anyhow::Result<&'stat
     )
 }
 
-/// Has a running dockerd read its configuration, and waits until our runtime is not the default, and unless it is kept
-/// not known.
+/// Reloads a running dockerd, and waits until our runtime is no longer the default and, unless `kept`, is unregistered.
 async fn forgotten(
     dockerd: Option<Dockerd>,
     daemon: &Daemon,

@@ -1,13 +1,13 @@
-//! Examples for the help of each command, in one place, so that they stay alike.
+//! Examples for each command's help, kept in one place for consistency.
 
 use clap::Command;
 
 use crate::output::joined;
 
-/// A command as it is typed, and what comes of it.
+/// A command line, and what it does.
 type Example = (&'static str, &'static str);
 
-/// Those of each command that has none in its own text.
+/// The examples for commands that have none in their own help text.
 pub const ALL: [(&str, &[Example]); 34] = [
     (
         "launch",
@@ -182,7 +182,7 @@ pub const ALL: [(&str, &[Example]); 34] = [
     ("completion", &[("source <(weft completion bash)", "")]),
 ];
 
-/// Puts the examples below the help of the commands they are of.
+/// Appends the examples to the help of their commands.
 pub fn add(mut command: Command) -> Command {
     for (name, examples) in ALL {
         if command.find_subcommand(name).is_none() {

@@ -1,4 +1,4 @@
-//! What single flags take: addresses, names of interfaces, and how the address range is divided.
+//! Parsers for flag values: addresses, interface names, and the initial division of the address range.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ impl<T: FromStr> FromStr for OrOff<T> {
 /// How the address range is first divided among peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IpallocInit {
-    /// By a majority of this many peers; none = of the peers given, and ourselves.
+    /// By a majority of this many peers; none = the given peers plus this one.
     Consensus(Option<usize>),
     /// Evenly among these.
     Seed(Vec<PeerName>),
@@ -82,7 +82,7 @@ pub(crate) fn socket_path(path: PathBuf) -> Result<PathBuf, String> {
     }
 }
 
-/// An address where others reach this peer, and a port unless it is the one it listens on.
+/// An address at which others reach this peer, with a port if it differs from the listening port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Advertised {
     /// The address.
@@ -162,7 +162,7 @@ impl FromStr for StatusAddress {
     }
 }
 
-/// Reads where to listen. In place of an address, `*` or nothing stand for all of this host's, and `localhost` for itself.
+/// Parses a listen address. `*` or an empty host means all local addresses, and `localhost` means loopback.
 fn listener(text: &str) -> Option<(IpAddr, Option<u16>)> {
     let (host, port) = text.split_once(':').unwrap_or((text, ""));
     let host = match host.to_lowercase().as_str() {
@@ -177,7 +177,7 @@ fn listener(text: &str) -> Option<(IpAddr, Option<u16>)> {
     }
 }
 
-/// Where state is kept unless told otherwise.
+/// The default state directory.
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/weft";
 /// Where dockerd looks for the plugin `weft`.
 pub const DEFAULT_PLUGIN_SOCKET: &str = "/run/docker/plugins/weft.sock";

@@ -1,5 +1,5 @@
-//! Frames as they come into this host's bridges, from containers and from other hosts: each is seen once, whichever way
-//! it takes, and nothing of it is in the router's way.
+//! Captures frames as they enter this host's bridges, from containers and from other hosts. Each frame is seen once,
+//! whichever path it takes, and the capture is outside the router's data path.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,23 +12,23 @@ use weft_api::Report;
 use weft_net::Netlink;
 use weft_net::packet::PacketReceiver;
 
-/// How much of the frames is wanted.
+/// How much to capture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Detail {
-    /// The beginnings of those that say who talks to whom.
+    /// Only the headers of frames that show who talks to whom.
     WhoTalks,
-    /// All of all.
+    /// Every frame in full.
     Everything,
 }
 
-/// A frame, and the port it came in by.
+/// A frame and its ingress port.
 #[derive(Debug)]
 pub(crate) struct Frame {
     pub(crate) port: Arc<str>,
     pub(crate) bytes: Vec<u8>,
 }
 
-/// The ports of weft's bridges on this host, each with a task that reads there.
+/// The ports of weft's bridges on this host, each with a reader task.
 pub(crate) struct Frames {
     links: Netlink,
     detail: Detail,
@@ -39,7 +39,7 @@ pub(crate) struct Frames {
 }
 
 impl Frames {
-    /// Begins to read at all ports.
+    /// Starts capturing on all ports.
     pub(crate) async fn open(detail: Detail, report: &Report) -> anyhow::Result<Self> {
         let mut frames = Self {
             links: Netlink::new().context(NO_BRIDGES)?,
@@ -53,17 +53,17 @@ impl Frames {
         Ok(frames)
     }
 
-    /// The next one; frames go on as long as this value is there.
+    /// The next frame; the capture runs until this value is dropped.
     pub(crate) async fn next(&mut self) -> Option<Frame> {
         self.frames.1.recv().await
     }
 
-    /// How many came faster than they could be taken.
+    /// How many frames were lost because they arrived too fast.
     pub(crate) fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }
 
-    /// Reads at ports that are new; those that are gone end by themselves.
+    /// Starts capturing on new ports; the readers of removed ports stop by themselves.
     pub(crate) async fn follow(&mut self, report: &Report) -> anyhow::Result<()> {
         let mut there = BTreeSet::new();
         for bridge in bridges(report) {
@@ -99,14 +99,14 @@ impl Frames {
     }
 }
 
-/// All bridges of weft's on this host.
+/// All of weft's bridges on this host.
 fn bridges(report: &Report) -> BTreeSet<String> {
     let others = report.networks.iter().filter_map(|net| net.bridge.clone());
     others.chain([report.network.bridge.clone()]).collect()
 }
 
 const NO_BRIDGES: &str = "cannot look at this host's bridges";
-/// Frames that may wait to be looked at.
+/// Capacity of the frame queue.
 const MOST_FRAMES: usize = 4096;
-/// With what the kernel puts together from several.
+/// Large enough for frames that the kernel has coalesced.
 const LONGEST_FRAME: usize = 65_535 + 18;

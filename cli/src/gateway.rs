@@ -1,4 +1,4 @@
-//! `weft gateway`: ways out of the network.
+//! `weft gateway`: exits from the network.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-//! What `launch` and `connect` say before they end: who is reached, and what to do next.
+//! What `launch` and `connect` print before they exit: which peers were reached, and what to do next.
 
 use std::time::{Duration, Instant};
 
@@ -8,20 +8,20 @@ use weft_net::executor::block_on;
 
 use crate::{GlobalArgs, Output};
 
-/// The warning of a network without a password, which `launch` gives in words of its own.
+/// The warning for a network without a password; `launch` uses its own wording.
 pub const OPEN: &str = "no password: anybody who reaches this port can join. `weft password` makes one; launch all peers with it in WEFT_PASSWORD or --password-file";
 
-/// Says on standard error how a router that was just started does, and how other hosts join it.
+/// Prints to standard error the status of a newly started router, and how other hosts can join it.
 pub fn greet(global: &GlobalArgs) {
     let client = Client::new(&global.socket);
-    // A router that ends meanwhile has said why in its log.
+    // If the router exits meanwhile, the reason is in its log.
     if let Ok(Ok(report)) = block_on(until(&client, ANSWER_TIMEOUT, is_answered)) {
         let mut output = Output::new(global.json);
         words(&report).iter().for_each(|line| output.note(line));
     }
 }
 
-/// Waits a little for the peers that were named, and says of each how it went.
+/// Waits briefly for the named peers, and returns the outcome for each.
 pub(crate) async fn outcomes(client: &Client, named: &[String]) -> Called<Vec<String>> {
     let report = until(client, ANSWER_TIMEOUT, |router| {
         let mut asked = router.target_status.iter().filter(|t| is_named(t, named));
@@ -98,7 +98,7 @@ fn invitation(router: &Router) -> String {
     format!("on other hosts{with}: weft launch {host}{port}")
 }
 
-/// The report when a condition holds, or when the time is over.
+/// Returns the report once a condition holds, or on timeout.
 pub(crate) async fn until(
     client: &Client,
     timeout: Duration,
@@ -114,7 +114,7 @@ pub(crate) async fn until(
     }
 }
 
-/// Whether any peer is connected and has told of itself, or none will be connected for now.
+/// Whether some peer is connected and has announced itself, or no connection is expected for now.
 fn is_answered(router: &Router) -> bool {
     let targets = &router.target_status;
     if !targets.iter().any(|target| target.connected) {

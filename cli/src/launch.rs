@@ -1,7 +1,7 @@
 //! The arguments of `weft launch`, as typed.
 //!
-//! What can be checked without knowing the host is checked while parsing, so that a mistake is
-//! reported with its flag; what the values mean together is the router's `Config`.
+//! Checks that do not depend on the host run during parsing, so that an error names its flag. Combinations of values
+//! are interpreted by the router's `Config`.
 #![allow(
     rustdoc::broken_intra_doc_links,
     reason = "the texts are help for people, who read [:PORT] as optional"
@@ -32,7 +32,7 @@ pub use kubernetes::KubernetesArgs;
 pub use password::Password;
 pub(crate) use password::read_password;
 
-/// Where the kernel takes frames from peers over trusted subnets, unless somebody says otherwise.
+/// The default port on which the kernel receives frames from peers over trusted subnets.
 pub const FASTDP_PORT: u16 = 6784;
 
 /// Start the router on this host
@@ -420,7 +420,7 @@ fn docker_socket(text: &str) -> Result<OrOff<PathBuf>, String> {
     Ok(socket)
 }
 
-/// Reads a peer name, for which people take the name of the host.
+/// Parses a peer name, which users often confuse with the host name.
 fn peer_name(text: &str) -> Result<PeerName, String> {
     let other =
         |why: ParsePeerNameError| format!("{why}; for a name that people read use --nickname");

@@ -1,11 +1,11 @@
-//! The command line: what people type, the calls that follow, and what is printed.
+//! The command line: arguments, the resulting API calls, and output.
 //!
-//! [`args`], [`launch`] and [`proxy`] are the arguments, which [`values`] reads; [`run()`] does every command but
-//! `launch` and `proxy`, which run for long; [`status`] turns the report into the text of `weft status`, [`check`] what all hosts say into that of `weft check`, and
-//! [`template`] fills in `weft report --format`.
+//! [`args`], [`launch`] and [`proxy`] define the arguments, which [`values`] parses. [`run()`] runs every command
+//! except the long-running `launch` and `proxy`. [`status`] formats the report for `weft status`, [`check`] turns the
+//! status of all hosts into the output of `weft check`, and [`template`] fills in `weft report --format`.
 //!
-//! The root package makes its own top command out of [`ClientCommand`], [`LaunchArgs`] and
-//! [`GlobalArgs`], adds what only the router knows, and ends with one of the [`exit`] codes.
+//! The root package builds its top-level command from [`ClientCommand`], [`LaunchArgs`] and [`GlobalArgs`], adds what
+//! only the router knows, and exits with one of the [`exit`] codes.
 //!
 //! Invariant: standard output carries what was asked for and nothing else, as text or as one JSON
 //! value; everything else goes to standard error. A reader that goes away early is no error.

@@ -1,16 +1,16 @@
-//! `weft migrate`: a cluster of Weave Net moves to weft, host by host, while its containers go on.
+//! `weft migrate`: moves a Weave Net cluster to weft, host by host, while its containers keep running.
 //!
 //! ```text
 //!   host1: start            weft beside Weave Net: the one host that is in both networks
 //!   host2, host3: move      Weave Net ends there, weft takes over its containers
 //!   host1: finish           the same for the first host
 //! ```
-//! Containers keep interfaces, addresses, MACs and names. Only one host may join the two networks: two would make a
-//! loop for frames to run in.
+//! Containers keep their interfaces, addresses, MACs and names. Only one host may bridge the two networks: two would
+//! create a forwarding loop.
 //!
-//! Each address has one system that gives it out: what Weave Net gave to hosts that have not moved stays its own,
-//! since weft on the first host gives out only what is asked for by name (`--ipalloc-shared`), and a host that moves
-//! asks for the addresses of its containers and for what was left of its own part.
+//! Each address is allocated by only one system. Weave Net keeps the ranges of hosts that have not moved, since weft on
+//! the first host hands out only addresses that are explicitly requested (`--ipalloc-shared`). A host that moves
+//! requests its containers' addresses and the rest of its own range.
 
 mod host;
 mod names;
@@ -34,9 +34,9 @@ use weave_net::{Report, WeaveNet, ips};
 
 /// Weave Net's bridge, and weft's where a host has moved.
 const BRIDGE: &str = "weave";
-/// Weft's bridge on the first host as long as Weave Net has the other.
+/// Weft's bridge on the first host, while Weave Net still has the other.
 const SECOND_BRIDGE: &str = "weft";
-/// How far above Weave Net's port weft listens on the first host meanwhile.
+/// The offset of weft's port from Weave Net's on the first host, during the migration.
 const PORT_STEP: u16 = 10;
 
 /// Weave Net on this host.
@@ -72,7 +72,7 @@ impl Found {
         })
     }
 
-    /// Writes weft's settings and what the way back takes, before anything is changed.
+    /// Writes weft's settings and the rollback record, before anything is changed.
     fn prepare(&self, peers: &[String]) -> anyhow::Result<Record> {
         let beyond = Beyond {
             password: self.service.variable("WEAVE_PASSWORD"),
@@ -163,7 +163,7 @@ impl Caller {
         self.take_over(&found, &record, peers, None).await
     }
 
-    /// Has weft take this host over; `first` leads to the others if they cannot be dialled where they will be.
+    /// Moves this host to weft; `first` is the peer to dial if the others are not reachable at their final addresses.
     async fn take_over(
         &mut self,
         found: &Found,
@@ -199,7 +199,7 @@ impl Caller {
                 "this host was not moved by `weft migrate`: there is no {}",
                 record::path().display()
             );
-            // The first host, which has Weave Net still.
+            // The first host, which still runs Weave Net.
             host::clear(&self.client, SECOND_BRIDGE).await?;
             self.explain(&["this host is in Weave Net's network alone again".to_owned()]);
             return Ok(());
@@ -217,7 +217,7 @@ impl Caller {
     }
 }
 
-/// An error that leaves a host between the two.
+/// Marks an error that leaves the host half migrated.
 fn halfway(error: anyhow::Error) -> anyhow::Error {
     let text = format!(
         "{}. The host is half moved: `weft migrate back` takes it back to Weave Net",

@@ -1,4 +1,4 @@
-//! What commands are given in any order: addresses, and one container.
+//! Operands that may come in any order: addresses, and one container.
 
 use anyhow::{Context, bail};
 use weft_plugin::names::NameArgs;
@@ -6,7 +6,7 @@ use weft_plugin::{AddressSpec, Target};
 
 use crate::args::{AddressOrTarget, DnsNameArgs, IpOrTarget};
 
-/// The addresses, and the one container there must be.
+/// Splits operands into the addresses and exactly one container.
 pub(crate) fn operands(
     operands: Vec<AddressOrTarget>,
 ) -> anyhow::Result<(Vec<AddressSpec>, Target)> {

@@ -20,27 +20,27 @@ pub struct Output {
 #[error("cannot write the result: {0}")]
 pub struct OutputError(#[from] io::Error);
 
-/// Marks text for people's eyes, on a terminal that wants it.
+/// Colours text, if the terminal supports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Paint {
-    /// No marks: a file, a pipe, a test.
+    /// No colours: a file, a pipe, a test.
     Plain,
     /// Terminal colours.
     Colour,
 }
 
 impl Paint {
-    /// As it should be.
+    /// Marks a healthy state.
     pub fn good(self, text: &str) -> String {
         self.with("32", text)
     }
 
-    /// On its way, or worth a look.
+    /// Marks a state that is in progress or needs attention.
     pub fn fair(self, text: &str) -> String {
         self.with("33", text)
     }
 
-    /// Not as it should be.
+    /// Marks a failure.
     pub fn bad(self, text: &str) -> String {
         self.with("31", text)
     }
@@ -100,7 +100,7 @@ impl Output {
         self.text(&format!("{json}\n"))
     }
 
-    /// Prints text as it is, whatever form is wanted.
+    /// Prints text verbatim, regardless of the output format.
     ///
     /// # Errors
     /// As [`Output::show`].
@@ -115,7 +115,7 @@ impl Output {
     /// Prints one of many values on a line of its own: as JSON if that is wanted, else as text.
     ///
     /// # Errors
-    /// It cannot be written; a reader that went away is an error, too, as nobody wants the next line.
+    /// The write fails. A closed pipe is an error too, since there is no reader for the next line.
     pub(crate) fn line(&mut self, value: &(impl Serialize + Display)) -> io::Result<()> {
         let line = match self.json {
             true => serde_json::to_string(value)?,
@@ -125,9 +125,9 @@ impl Output {
         self.results.flush()
     }
 
-    /// Says something beside the result.
+    /// Prints a note alongside the result.
     pub fn note(&mut self, text: &str) {
-        // Nobody can be told that nobody can be told; so below.
+        // A failed write to standard error cannot be reported; the same applies below.
         let _ = writeln!(self.remarks, "weft: {text}");
     }
 
@@ -140,7 +140,7 @@ impl Output {
     }
 }
 
-/// An error with those of its causes that it does not tell itself.
+/// Formats an error with the causes that its message does not already include.
 pub fn with_causes(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
@@ -168,7 +168,7 @@ pub(crate) fn joined(items: impl IntoIterator<Item: Display>, separator: &str) -
     items.join(separator)
 }
 
-/// A table with a row for each of these, and what is wrong with it below.
+/// A table with one row per item, each followed by the item's problems.
 pub(crate) fn table_with_trouble<T>(
     all: &[T],
     row: impl Fn(&T) -> Vec<String>,
@@ -182,7 +182,7 @@ pub(crate) fn table_with_trouble<T>(
     lines.collect()
 }
 
-/// Rows with columns as wide as what is in them.
+/// Formats rows, with each column as wide as its content.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));

@@ -22,7 +22,7 @@ impl Caller {
         #[derive(Serialize)]
         struct Added {
             id: String,
-            /// Only if it was made here.
+            /// Only if this command generated it.
             password: Option<String>,
         }
         match what {
@@ -53,7 +53,7 @@ impl Caller {
     }
 }
 
-/// The password in this file, or a new one; and that again if it is new, to be printed.
+/// The password from this file, or a new one. A new one is also returned as the second value, for printing.
 pub(crate) fn given_or_fresh(file: Option<&Path>) -> anyhow::Result<(String, Option<String>)> {
     match file {
         Some(file) => Ok((read_password(file)?.as_str().to_owned(), None)),

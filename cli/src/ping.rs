@@ -1,11 +1,11 @@
-//! `weft ping`: which way leads to a container or a host, whether it answers, and if not, at which step it ends.
+//! `weft ping`: shows the path to a container or host, whether it answers, and if not, which step fails.
 //!
 //! ```text
 //!   name ─▶ address ─▶ host ─▶ path ─▶ container
 //! ```
 //!
-//! The container itself is asked, by a unicast poll from this host's bridge, so that the answer has gone all the way that
-//! frames of other containers go.
+//! The container itself is probed, with a unicast poll from this host's bridge, so the reply travels the same path as
+//! frames between containers.
 
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -29,15 +29,15 @@ use crate::caller::Missing;
 /// One container or host that answered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Pong {
-    /// The address; none of a host.
+    /// The address; none for a host.
     pub address: Option<IpAddr>,
     /// The host it is, or is on.
     pub host: String,
-    /// The way that frames take.
+    /// The path that frames take.
     pub way: String,
     /// Time until the container answered, in microseconds.
     pub answer_us: Option<u64>,
-    /// The same for a frame as long as the network allows.
+    /// The same for a frame of the network's maximum size.
     pub full_frame_us: Option<u64>,
     /// Bytes of such a frame, without its Ethernet header.
     pub mtu: u16,
@@ -88,14 +88,14 @@ pub(crate) async fn ping(client: &Client, target: &str) -> anyhow::Result<Vec<Po
     Ok(pongs)
 }
 
-/// That nobody has an address.
+/// The message for an address that no container has.
 pub(crate) fn nobody(address: IpAddr) -> String {
     format!(
         "no container has the address {address}: it has stopped, or was never attached; `weft ps` on its host lists those that are"
     )
 }
 
-/// That nothing is called so.
+/// The error for an unknown name.
 pub(crate) fn unknown(name: &str) -> anyhow::Error {
     let text = format!(
         "no container and no host is called {name}: `weft status dns` lists all names, `weft status peers` all hosts"
@@ -103,7 +103,7 @@ pub(crate) fn unknown(name: &str) -> anyhow::Error {
     Missing(text).into()
 }
 
-/// Why nothing of this name is found: it may be a host that is gone, and still owns addresses.
+/// The error for a target that is not found: it may be a host that is gone but still owns addresses.
 fn missing(report: &Report, target: &str) -> anyhow::Error {
     let mut owners = report.all_pools().flat_map(|ipam| &ipam.owners);
     if owners.any(|owner| !owner.reachable && owner.nickname == target) {
@@ -112,7 +112,7 @@ fn missing(report: &Report, target: &str) -> anyhow::Error {
     unknown(target)
 }
 
-/// An address, else a name, else a host.
+/// Resolves a target as an address, then as a name, then as a host.
 pub(crate) fn find<'a>(report: &'a Report, target: &str) -> Option<PingTarget<'a>> {
     if let Ok(address) = target.parse() {
         return Some(PingTarget::Addresses(vec![address]));
@@ -192,7 +192,7 @@ pub(crate) async fn container(report: &Report, place: &Place) -> anyhow::Result<
     })
 }
 
-/// Which way frames take to a host.
+/// Describes the path that frames take to a host.
 fn way(report: &Report, peer: PeerName, host: &str, reach: Reach) -> anyhow::Result<String> {
     let connections = &report.router.connections;
     let links = |to: PeerName| connections.iter().filter(move |c| c.peer == Some(to));
@@ -233,7 +233,7 @@ fn describe(link: &Connection) -> String {
     text
 }
 
-/// Asks one container from this host's bridge.
+/// Polls one container from this host's bridge.
 struct Poller {
     sender: PacketSender,
     receiver: PacketReceiver,
@@ -295,7 +295,7 @@ pub(crate) fn ms(micros: u64) -> String {
 }
 
 const NO_BRIDGE: &str = "cannot send from this host's bridge";
-/// Polls before a container counts as mute, and how long each may take.
+/// The number of polls before a container counts as unresponsive, and the timeout of each.
 const ATTEMPTS: u32 = 3;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -113,9 +113,9 @@ impl Caller {
     }
 }
 
-/// What a manifest of a policy calls itself.
+/// The `kind` of a policy manifest.
 const KIND: &str = "NetworkPolicy";
-/// How many addresses are shown of those that a policy selects.
+/// How many of a policy's selected addresses are shown.
 const SHOWN: usize = 4;
 
 fn list(policies: &[PolicyInfo]) -> String {

@@ -1,7 +1,7 @@
-//! `weft reset`: everything weft keeps and made on this host goes.
+//! `weft reset`: removes everything that weft stores or created on this host.
 //!
-//! The order is such that nothing is lost on the way: address space is handed over while the router
-//! still runs, and its state is deleted last, when nobody uses it any more and the links are gone.
+//! The order ensures that nothing is lost: address space is handed over while the router still runs, and its state is
+//! deleted last, once it is unused and the links are gone.
 
 mod docker;
 mod foreign_state;
@@ -34,18 +34,18 @@ use crate::docker::{DOCKER_SOCKET, still_used, way_back, way_to_docker};
 use crate::stopping::wait_until_stopped;
 use docker::end_plugin;
 
-/// Resets, and returns what is worth a word.
+/// Resets the host; returns notes for the user.
 pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     let mut notes = end_router(client, args).await?;
     late::forget_all(client.socket());
     notes.extend(forget_joined(client.socket()).await?);
-    // What a router that was killed left there. It fails for what is not ours.
+    // Remove the socket that a killed router left behind. This fails if the file is not ours.
     let _ = own_socket::remove(client.socket());
     let lock = lock(&args.state_dir)?;
     let proxy = socket_beside(client.socket());
     let docker = way_to_docker(&proxy);
     notes.extend(end_plugin(&args.plugin_socket, args.bridge.as_str(), docker).await?);
-    // It lives on when a router ends. Our own calls to Docker may have gone through it until here.
+    // The proxy outlives the router. Our own Docker calls may have used it up to this point.
     place::clear(&proxy);
     notes.extend(way_back(client.socket()));
     notes.extend(remove_links(args).await?);
@@ -107,8 +107,7 @@ async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Result<Vec<Str
     Ok(vec![note])
 }
 
-/// Holds the state directory as a router would, so that none uses it meanwhile; none if there is no
-/// such directory.
+/// Locks the state directory as a router would, so that none uses it meanwhile; none if it does not exist.
 fn lock(state_dir: &Path) -> anyhow::Result<Option<File>> {
     let path = state_dir.join(LOCK_FILE);
     let lock = match File::options().write(true).open(&path) {
@@ -127,12 +126,12 @@ fn lock(state_dir: &Path) -> anyhow::Result<Option<File>> {
     }
 }
 
-/// Has the next router not join the bridges again that were joined to ours. Their list has a name that others may use, too:
-/// it is known by what is in it, or by a folder of weft's own.
+/// Keeps the next router from rejoining the bridges that were joined to ours. Other programs may use the list's file
+/// name too, so it is recognized by its content, or by being in weft's own directory.
 async fn forget_joined(socket: &Path) -> anyhow::Result<Option<String>> {
     let list = bridge_link::list_beside(socket);
     let Ok(text) = fs::read_to_string(&list) else {
-        // The way to a list that was never written, or is gone.
+        // A link to a list that was never written, or is gone.
         if fs::read_link(&list).is_ok_and(|to| to.ends_with(bridge_link::LIST)) {
             delete(&list)?;
         }
@@ -149,9 +148,9 @@ async fn forget_joined(socket: &Path) -> anyhow::Result<Option<String>> {
     Ok(None)
 }
 
-/// Deletes the bridge, its TAP, the VXLAN and what keeps strangers out of it, the host's ends of containers' interfaces and
-/// thereby the containers' ends, and the rules for the resolver, for an exposed host and in the host's packet filter. Says
-/// which links stay because weft did not make them.
+/// Deletes the bridge, its TAP, the VXLAN and its guard, the host's ends of container interfaces (and so the
+/// containers' ends), and the rules for the resolver, for an exposed host and in the host's packet filter. Reports the
+/// links that are kept because weft did not create them.
 async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     let links = Netlink::new()?;
     let ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
@@ -166,7 +165,7 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
         links.del_link(link).await?;
     }
     let mut stay = Vec::new();
-    // The VXLAN's port is shut before its guard goes, and the first release's bridge is known by its TAP.
+    // Close the VXLAN's port before removing its guard. The first release's bridge is recognized by its TAP.
     for link in [args.vxlan.as_str(), bridge, args.tap.as_str()] {
         if !ownership::remove(&links, link).await? {
             stay.push(format!(
@@ -175,10 +174,10 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
         }
     }
     guard::remove().await?;
-    // The rules are known by their table; the address went with the bridge.
+    // The rules are identified by their table; the address was removed with the bridge.
     remove_dns_address(&links, bridge, Ipv4Addr::UNSPECIFIED).await?;
     forward::remove(bridge).await;
-    // The router may have ended before it took the rules of a network out that was given up.
+    // The router may have exited before it removed the rules of a network that it had left.
     for other in forward::bridges().await {
         if !links.exists(&other).await? {
             forward::remove(&other).await;
@@ -198,7 +197,7 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     Ok(stay)
 }
 
-/// Puts a state away that is a copy of another host's; says where it is kept.
+/// Moves aside a state file that is a copy of another host's; reports where it is kept.
 fn set_aside(state_dir: &Path) -> anyhow::Result<Option<String>> {
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH);
     let name = format!("cloned-{}.json", seconds.map_or(0, |s| s.as_secs()));
@@ -244,8 +243,8 @@ fn delete(file: &Path) -> anyhow::Result<()> {
 const STATE_FILE: &str = "state.json";
 /// What a router holds locked while it runs.
 const LOCK_FILE: &str = "lock";
-/// All files of a router: also what the Kubernetes API server told it, where it found its neighbours last, which bridges
-/// are joined, and how it was launched.
+/// All of a router's files, including its Kubernetes cache, its neighbours' last addresses, the joined bridges, and how
+/// it was launched.
 const FILES: [&str; 6] = [
     STATE_FILE,
     LOCK_FILE,
@@ -254,8 +253,8 @@ const FILES: [&str; 6] = [
     bridge_link::LIST,
     "launched.json",
 ];
-/// How the other files begin: what a router that was killed while writing left behind, copies of an edited state, and
-/// the log of a router in the background, with its older part.
+/// Name prefixes of the other files: leftovers of a router killed while writing, backups of an edited state, and the
+/// current and previous log of a background router.
 const PREFIXES: [&str; 3] = [".state", "before-edit-", "weft.log"];
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `weft revoke`: shuts hosts out for good.
+//! `weft revoke`: bans hosts permanently.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::caller::{Caller, Done};
 use crate::output::lines;
 use crate::passwords::given_or_fresh;
 
-/// How long the hosts that stay may take to follow, and the one that goes to be out of reach.
+/// How long the remaining hosts may take to switch passwords, and the revoked one to become unreachable.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(100);
 
@@ -20,11 +20,11 @@ const POLL: Duration = Duration::from_millis(100);
 struct Outcome {
     /// The new password's id.
     id: String,
-    /// Only if it was made here.
+    /// Only if this command generated it.
     password: Option<String>,
     /// How many hosts accept it.
     hosts: usize,
-    /// How many addresses of those shut out are free again.
+    /// How many addresses of the revoked hosts were reclaimed.
     addresses: u64,
 }
 
@@ -72,7 +72,7 @@ impl Caller {
     }
 }
 
-/// Waits until the new password is the only one, and all that stay have it; how many have it in the end.
+/// Waits until the new password is the only one and all remaining hosts have it; returns how many have it.
 async fn until_followed(
     client: &Client,
     revoked: &Revoked,
@@ -89,7 +89,7 @@ async fn until_followed(
     }
 }
 
-/// Takes a host's addresses over once nobody reaches it any more.
+/// Takes over a host's addresses once it is unreachable.
 async fn take_over(client: &Client, host: &str, deadline: Instant) -> Result<TakenOver, CallError> {
     loop {
         match client.take_over(host).await {

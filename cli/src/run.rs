@@ -1,4 +1,4 @@
-//! Doing what a command says: calls to the router, and what is printed of their answers.
+//! Runs commands: calls the router, and prints its responses.
 
 use std::process::ExitCode;
 
@@ -28,7 +28,7 @@ use crate::template::fill;
 use crate::topology::{self, TopologyFormat};
 use crate::{Output, exit, settings, status, watch, weave, weave_name, with_causes};
 
-/// Does a command, prints its result or why there is none, and says what to end with.
+/// Runs a command, prints its result or error, and returns the exit code.
 pub fn run(command: ClientCommand, global: &GlobalArgs) -> ExitCode {
     let mut caller = Caller {
         client: Client::new(&global.socket),
@@ -159,7 +159,7 @@ impl Caller {
         }
     }
 
-    /// Has the router dial peers, and says whether they answer.
+    /// Makes the router dial peers, and reports whether they answer.
     async fn connect(&mut self, args: ConnectArgs) -> Done {
         let (targets, replace) = (args.peers.clone(), args.replace);
         self.client.connect(&Connect { targets, replace }).await?;
@@ -182,8 +182,8 @@ impl Caller {
         Ok(self.client.forget(peers).await?)
     }
 
-    /// Stops the router and waits until it is gone. That there is none is worth a word, not an error,
-    /// as with Weave Net.
+    /// Stops the router and waits until it has exited. As in Weave Net, a router that is not running gets a note, not
+    /// an error.
     async fn stop(&mut self) -> Done {
         match self.client.stop().await {
             Err(CallError::NotRunning { .. }) => {
@@ -213,7 +213,7 @@ impl Caller {
         self.show(&Version { weft, router }, |_| text)
     }
 
-    /// Every peer is tried, whatever came of those before it.
+    /// Tries every peer, even if an earlier one fails.
     async fn rmpeer(&mut self, peers: &[String]) -> Done {
         #[derive(Serialize)]
         struct TakenOver<'a> {
@@ -250,7 +250,7 @@ impl Caller {
         let env = match docker::env(self.client.socket(), restore).await {
             Ok(env) => env,
             Err(error) => {
-                // `eval $(weft env)` fails too then: containers would run without their network otherwise.
+                // Make `eval $(weft env)` fail too; otherwise containers would run without their network.
                 if !restore {
                     self.output.text("false\n")?;
                 }
@@ -290,7 +290,7 @@ impl Caller {
 
     async fn dns_lookup(&mut self, name: &str) -> Done {
         let addresses = match self.client.lookup(name).await {
-            // There it is no error that nobody is called so.
+            // In Weave Net an unknown name is not an error.
             Err(CallError::Refused { .. }) if weave_name::is_called() => Vec::new(),
             found => found?,
         };
@@ -366,7 +366,7 @@ impl Caller {
     }
 }
 
-/// A part that was asked for is not there because of a flag.
+/// The error for a feature that a flag has disabled.
 fn off(what: &str, flag: &str) -> Missing {
     Missing(format!("{what} is switched off on this router ({flag})"))
 }

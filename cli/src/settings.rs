@@ -18,7 +18,7 @@ pub(crate) fn all(
     let (Some(launch), Some((LAUNCH, matches))) = (launch, matches.subcommand()) else {
         return Vec::new();
     };
-    // What is hidden does nothing, or is another word for what is not.
+    // Hidden flags have no effect, or are aliases of visible ones.
     let args = launch.get_arguments().filter(|arg| !arg.is_hide_set());
     args.filter_map(|arg| setting(arg, matches, variables))
         .collect()
@@ -60,7 +60,7 @@ fn setting(arg: &Arg, matches: &ArgMatches, variables: &Variables) -> Option<Set
     })
 }
 
-/// The settings for people: what was set first, then what holds by default.
+/// Formats the settings: explicit ones first, then defaults.
 pub(crate) fn text(settings: &[Setting]) -> String {
     let (default, set): (Vec<_>, Vec<_>) = settings.iter().partition(|s| s.from == "default");
     let row = |s: &Setting| vec![s.name.clone(), s.value.clone(), s.from.clone()];

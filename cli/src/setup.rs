@@ -1,4 +1,4 @@
-//! `weft setup`: makes weft known to what runs containers on this host, and to scripts.
+//! `weft setup`: integrates weft with this host's container runtimes, and with scripts.
 
 mod kubernetes;
 
@@ -91,7 +91,7 @@ impl Caller {
     }
 }
 
-/// Whether a link leads to this program, or to one that was there before it.
+/// Whether a link points to this program, or to an earlier installation of it.
 fn is_ours(link: &Path) -> bool {
     let target = fs::read_link(link);
     target.is_ok_and(|target| target.file_name().is_some_and(|name| name == "weft"))

@@ -1,7 +1,7 @@
 //! The text of `weft status` and its parts: pure functions of the report.
 //!
-//! Labels, columns and words are Weave Net's where it has them, since scripts cut them apart; what
-//! weft says beyond that stands in lines or behind columns of its own.
+//! Labels, columns and wording follow Weave Net where it has them, since scripts parse them. Anything that weft adds
+//! goes on separate lines or in trailing columns.
 
 mod lines;
 
@@ -21,7 +21,7 @@ pub(crate) use self::lines::Lines;
 use crate::output::{self, Paint, joined, lines};
 use crate::weave_name;
 
-/// The overview: how things stand in one line, then each part.
+/// The overview: a one-line summary, then each section.
 pub fn overview(report: &Report, paint: Paint) -> String {
     let mut text = Lines::default();
     text.0.push_str(&headline(report, paint));
@@ -142,7 +142,7 @@ pub fn networks(networks: &[Network]) -> String {
     }))
 }
 
-/// Each pool's owners and what waits there; a pool that is not the default one below its own name.
+/// Each pool's owners and pending requests; every pool but the default one gets a heading.
 pub fn pools(report: &Report, paint: Paint) -> String {
     let mut text = String::new();
     for ipam in report.all_pools() {
@@ -154,7 +154,7 @@ pub fn pools(report: &Report, paint: Paint) -> String {
     text
 }
 
-/// Each owner's share, then what waits, then what is in conflict.
+/// Each owner's share, then pending requests, then conflicts.
 pub fn addresses(ipam: &Ipam, paint: Paint) -> String {
     let owners = ipam.owners.iter().enumerate().map(|(i, owner)| {
         let who = named(&owner.peer, &owner.nickname);
@@ -194,7 +194,7 @@ pub fn addresses(ipam: &Ipam, paint: Paint) -> String {
     )
 }
 
-/// Who decides about dead peers, and whether enough of them know what this peer owns.
+/// The electors, and whether enough of them have acknowledged what this peer owns.
 fn electors(ipam: &Ipam, paint: Paint) -> Vec<String> {
     if ipam.electors.is_empty() {
         return Vec::new();
@@ -303,7 +303,7 @@ pub(crate) fn resolver_lines(text: &mut Lines, dns: &Dns) {
     text.line("Entries", dns.entries.len());
 }
 
-/// A server of the usual port is its address alone.
+/// Formats a server, omitting the default port.
 fn server(addr: &std::net::SocketAddr) -> String {
     if addr.port() == 53 {
         addr.ip().to_string()
@@ -312,7 +312,7 @@ fn server(addr: &std::net::SocketAddr) -> String {
     }
 }
 
-/// `3 (2 established, 1 failed)`; what there is none of is left out.
+/// `3 (2 established, 1 failed)`; zero counts are omitted.
 fn counted_connections(connections: &[Connection]) -> String {
     let count = |state| connections.iter().filter(|c| c.state == state).count();
     let counts = ConnectionState::ALL.map(|state| (count(state), state));
@@ -324,7 +324,7 @@ fn counted_connections(connections: &[Connection]) -> String {
     format!("{} ({})", connections.len(), counts.join(", "))
 }
 
-/// `3 (with 6 established, 1 pending connections)`, counted over all peers' own words.
+/// `3 (with 6 established, 1 pending connections)`, counted over the links that all peers report.
 fn counted_peers(peers: &[Peer]) -> String {
     let links = || peers.iter().flat_map(|peer| &peer.links);
     let established = links().filter(|link| link.established).count();
@@ -354,7 +354,7 @@ fn connection(connection: &Connection, paint: Paint) -> String {
     line.trim_end().to_owned()
 }
 
-/// What is known of a connection beside its state.
+/// The details of a connection, besides its state.
 pub(crate) fn info(connection: &Connection) -> String {
     match connection.state {
         ConnectionState::Established | ConnectionState::Pending => live(connection),
@@ -366,7 +366,7 @@ pub(crate) fn info(connection: &Connection) -> String {
 /// `encrypted   udp    name(nickname) mtu=1376 rtt=0.4ms cipher=aegis-256`
 fn live(connection: &Connection) -> String {
     let mut text = String::new();
-    // Before there are keys nothing can be said of either.
+    // Encryption and overlay are unknown until there are keys.
     let carries =
         connection.state == ConnectionState::Established || connection.encrypted.is_some();
     if let Some(overlay) = connection.overlay.filter(|_| carries) {
@@ -394,14 +394,14 @@ fn live(connection: &Connection) -> String {
     text.trim_start().to_owned()
 }
 
-/// Why it ended, whose it was, and when it is tried again.
+/// Why a connection closed, its peer, and when it is retried.
 fn ended(connection: &Connection) -> String {
     let retry = match (connection.retry_in_s, connection.outbound, connection.state) {
         (Some(seconds), _, _) => format!(", retry: in {seconds}s"),
         (None, true, ConnectionState::Failed) => ", retry: never".to_owned(),
         // It is being dialled just now.
         (None, true, _) => ", retry: now".to_owned(),
-        // Whoever dialled us may come back; we do not know where it is.
+        // The peer that dialled us may reconnect; we do not know its address.
         (None, false, _) => String::new(),
     };
     let peer = other_end(connection)
@@ -447,7 +447,7 @@ fn named(peer: &impl Display, nickname: &str) -> String {
     format!("{peer}({nickname})")
 }
 
-/// How a container whose address went to another gets one of its own.
+/// The commands that give a new address to a container that lost its own.
 fn new_address(container: &ContainerId, cidr: &impl Display) -> String {
     if container.as_str() == ContainerId::EXPOSE {
         return format!("weft hide {cidr}; weft expose");
@@ -461,13 +461,13 @@ fn new_address(container: &ContainerId, cidr: &impl Display) -> String {
     }
 }
 
-/// A share with one digit behind the point, as Weave Net printed it: `05.3%`.
+/// A percentage with one decimal, as Weave Net printed it: `05.3%`.
 fn percent(permille: u16) -> String {
     format!("{:02}.{}%", permille / 10, permille % 10)
 }
 
-/// A number of addresses: of more than anybody counts, such as there are in IPv6 ranges, how large it is.
-/// The router says no more than there are in 64 bits.
+/// Formats a number of addresses, in scientific notation if it is huge, as in IPv6 ranges. The router's counts saturate
+/// at 64 bits.
 pub(crate) fn count(addresses: u64) -> String {
     match addresses {
         u64::MAX => "2^64+".to_owned(),

@@ -1,11 +1,11 @@
-//! Waiting until a router that was told to stop is gone.
+//! Waits for a stopping router to exit.
 
 use std::time::Duration;
 
 use anyhow::Context;
 use weft_api::{CallError, Client};
 
-/// Waits until nobody answers on the socket any more.
+/// Waits until nothing answers on the socket.
 pub(crate) async fn wait_until_stopped(client: &Client) -> anyhow::Result<()> {
     let gone = async {
         while !matches!(client.network().await, Err(CallError::NotRunning { .. })) {
@@ -19,6 +19,6 @@ pub(crate) async fn wait_until_stopped(client: &Client) -> anyhow::Result<()> {
     })
 }
 
-/// How long a router may take to end: it says good-bye to its peers and flushes its state.
+/// How long a router may take to stop: it notifies its peers and flushes its state.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const STOP_POLL: Duration = Duration::from_millis(50);

@@ -1,12 +1,12 @@
-//! What to do instead of a command that does not exist.
+//! Suggestions for unknown commands.
 //!
-//! clap proposes whatever is spelt alike. That would answer `weft restart` with `reset`, which destroys the network, so
-//! commands that take something away are never proposed.
+//! clap suggests any similar spelling. It would answer `weft restart` with `reset`, which destroys the network, so
+//! destructive commands are never suggested.
 
 use clap::Error;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// What people type who know other tools, and what does it here.
+/// Commands that users know from other tools, and their equivalents here.
 const USUAL: [(&[&str], &str); 7] = [
     (
         &["restart"],
@@ -30,7 +30,7 @@ const USUAL: [(&[&str], &str); 7] = [
 ];
 const DESTRUCTIVE: [&str; 6] = ["reset", "revoke", "rmpeer", "rmrange", "stop", "forget"];
 
-/// An error that says what does the work of an unknown command, where clap's own would mislead.
+/// An error that names the equivalent of an unknown command, where clap's suggestion would mislead.
 pub(crate) fn for_unknown_command(error: &Error) -> Option<Error> {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return None;

@@ -1,7 +1,7 @@
 //! `weft report --format`: a text with `{{actions}}` in it, filled in from the report.
 //!
-//! An action is a path, names and list positions with dots between, or one of what Go's `text/template` has, in which
-//! Docker's and Weave Net's formats are written:
+//! An action is either a path (names and list indices separated by dots) or a construct of Go's `text/template`, the
+//! language of Docker's and Weave Net's formats:
 //!
 //! ```text
 //! {{.Router.Name}}                              a path; {{router.name}} is the same
@@ -9,7 +9,7 @@
 //! {{len .DNS.Entries}}  {{json .IPAM}}          functions, see `eval.rs`; also {{.IPAM | json}}
 //! ```
 //!
-//! A name is met whatever its case and with or without underscores.
+//! Names match regardless of case and underscores.
 
 mod eval;
 mod parse;
@@ -23,14 +23,14 @@ pub enum TemplateError {
     /// Two braces open and never close.
     #[error("in the format, the {{{{ before {0:?} is never closed by }}}}")]
     Unclosed(String),
-    /// A path leads nowhere.
+    /// A path does not exist.
     #[error("in the format, {{{{{path}}}}} leads nowhere: {whole} has {known}", whole = if parent.is_empty() { "the report" } else { parent })]
     Nowhere {
         /// The path as written.
         path: String,
-        /// The part of it that leads somewhere.
+        /// The part of the path that exists.
         parent: String,
-        /// What is there instead.
+        /// What that part contains instead.
         known: String,
     },
     /// An action that is not understood.
@@ -41,7 +41,7 @@ pub enum TemplateError {
 /// Fills in a template.
 ///
 /// # Errors
-/// It is not closed, an action is not understood, or a path leads nowhere.
+/// An action is unclosed or invalid, or a path does not exist.
 pub fn fill(template: &str, report: &Value) -> Result<String, TemplateError> {
     eval::fill(&parse::parse(template)?, report)
 }

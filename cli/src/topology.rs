@@ -17,7 +17,7 @@ pub enum TopologyFormat {
     Svg,
 }
 
-/// The connections that peers tell of, each once; whether frames flow over it by the word of one end at least.
+/// The links that peers report, deduplicated, and whether at least one end considers each established.
 fn links(router: &Router) -> BTreeMap<(PeerName, PeerName), bool> {
     let known: BTreeSet<PeerName> = router.peers.iter().map(|peer| peer.name).collect();
     let mut links = BTreeMap::new();
@@ -40,7 +40,7 @@ pub fn dot(router: &Router) -> String {
             Reach::Us => " style=bold",
             Reach::Direct | Reach::Via(_) => "",
         };
-        // Debug puts quotes around and a backslash before those within, as this language wants it.
+        // `Debug` adds quotes and escapes inner ones, as Graphviz requires.
         let _ = writeln!(text, "  \"{}\" [label={label:?}{style}]", peer.name);
     }
     for ((a, b), established) in links(router) {
@@ -107,7 +107,7 @@ pub fn svg(router: &Router) -> String {
     text + "</svg>\n"
 }
 
-/// A nickname is another host's word, and must not become markup.
+/// Nicknames come from other hosts, and must not be interpreted as markup.
 fn escaped(text: &str) -> String {
     let text = text.replace('&', "&amp;").replace('<', "&lt;");
     text.replace('>', "&gt;")

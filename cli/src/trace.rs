@@ -1,10 +1,10 @@
-//! `weft trace`: why a container does not reach another, one step after the other, each on its host.
+//! `weft trace`: finds out why one container cannot reach another, step by step and host by host.
 //!
 //! ```text
 //!   interface ─▶ policies of the sender ─▶ way to the host ─▶ policies of the receiver ─▶ container ─▶ port
 //! ```
 //!
-//! At the end the sender itself connects, from its own network namespace, so that whatever is in its way counts.
+//! Finally the sender connects from its own network namespace, so that anything that blocks it shows up.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
@@ -29,11 +29,11 @@ use crate::with_causes;
 /// What was found out on one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Step {
-    /// The host's name for people.
+    /// The host's nickname.
     pub host: String,
-    /// What there is, or what is wrong.
+    /// The result, or the problem.
     pub found: String,
-    /// Whether it goes on from there.
+    /// Whether traffic passes this step.
     pub passes: bool,
 }
 
@@ -80,13 +80,13 @@ impl Trace {
 /// Follows what a container of this host would send.
 ///
 /// # Errors
-/// One of both is not found, or the router does not answer.
+/// Either end is not found, or the router does not answer.
 pub(crate) async fn trace(client: &Client, from: &str, to: &Destination) -> anyhow::Result<Trace> {
     let report = client.status().await?;
     let us = report.router.nickname.clone();
     let mut trace = Trace::default();
     let ns = namespace(&report, from).await?;
-    // Engines call its interface as they like; what is on the network is in the router's books.
+    // Engines choose their own interface names, so identify ours by the addresses that the router knows.
     let all = inspect(&ns, "").await?;
     let all = all.iter().flat_map(|view| &view.addresses);
     let is_held = |addr: &IpAddr| report.holders().any(|holder| holder.cidr.addr() == *addr);
@@ -126,8 +126,8 @@ pub(crate) async fn trace(client: &Client, from: &str, to: &Destination) -> anyh
     Ok(trace)
 }
 
-/// Whether what the sender sends leaves by an interface that has one of these addresses. Nothing is sent: to connect such a
-/// socket is to ask the kernel for the way.
+/// Checks that the sender's traffic leaves by an interface with one of these addresses. Nothing is sent: connecting a
+/// UDP socket only looks up the route.
 fn way_out(ns: &NetNs, own: &[IpAddr], to: IpAddr) -> Result<(), String> {
     let any: IpAddr = match to {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -150,7 +150,7 @@ fn way_out(ns: &NetNs, own: &[IpAddr], to: IpAddr) -> Result<(), String> {
     }
 }
 
-/// What comes once it is known where the other container is.
+/// The remaining steps, once the other container has been located.
 async fn follow(
     trace: &mut Trace,
     report: &Report,
@@ -189,7 +189,7 @@ fn policies(trace: &mut Trace, host: &str, denied: &[DeniedBy], direction: &str)
     }
 }
 
-/// Has the sender connect.
+/// Connects from the sender's namespace.
 fn connect(ns: &NetNs, to: SocketAddr) -> (bool, String) {
     let port = to.port();
     let connected = run_in(ns, || TcpStream::connect_timeout(&to, CONNECT_TIMEOUT)).flatten();

@@ -1,12 +1,12 @@
-//! The way every flag and variable takes to its meaning.
+//! Parses flags and environment variables.
 //!
-//! [`parse`] reads the command line twice. The first time nothing is checked, and each value is cleaned
-//! (see [`weft_api::values`]); one that is empty counts as not given. The second time the clean values
-//! are parsed strictly, all of them as flags, so that a variable and its flag cannot differ. A new flag
-//! needs nothing for this but its definition, which says the rest: what has a delimiter is a list, what
-//! is called `TEXT` is taken as it is, and where the help says what `""` does, an empty value does that.
+//! [`parse`] reads the command line twice. The first pass checks nothing and cleans each value (see
+//! [`weft_api::values`]); an empty value counts as not given. The second pass parses the cleaned values strictly, all
+//! as flags, so that a variable and its flag cannot behave differently. A new flag needs only its definition: a
+//! delimiter makes it a list, a value named `TEXT` is taken verbatim, and an empty value is kept if the help says what
+//! `""` does.
 //!
-//! For `weft launch` and `weft reset` the configuration file (`config_file`) says what neither a flag nor a variable does.
+//! For `weft launch` and `weft reset`, the configuration file (`config_file`) supplies what no flag or variable sets.
 
 use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
@@ -42,7 +42,7 @@ pub struct ParsedCommand<P> {
 /// Reads a command line and the environment.
 ///
 /// # Errors
-/// What clap finds wrong; the text names the variable where one was used. Help is an error, too.
+/// Any clap error; its text names the variable if one was used. A request for help is an error too.
 pub fn parse<P: Parser>(words: &[OsString]) -> Result<ParsedCommand<P>, Error> {
     parse_with(words, ConfigFile::read)
 }
@@ -66,7 +66,7 @@ fn parse_with<P: Parser>(
             let file = config_file(&definition, &matches, file)?;
             clean(&definition, &matches, &file, &mut variables)?
         }
-        // What is wrong is for the strict parser to say.
+        // Let the strict parser report the error.
         Err(_) => None,
     };
     let matches = match clean {
@@ -92,7 +92,7 @@ fn parse_with<P: Parser>(
     }
 }
 
-/// The configuration file; it counts for `weft launch`, and for `weft reset`, which is to find what that made.
+/// The configuration file; it applies to `weft launch`, and to `weft reset`, which must find what `launch` created.
 fn config_file(
     definition: &Command,
     matches: &ArgMatches,
@@ -117,7 +117,7 @@ fn config_file(
     Ok(file)
 }
 
-/// The help that a last `-h` asks for, where Weave Net's `-h NAME` has taken the letter.
+/// The help for a trailing `-h`, in commands where Weave Net's `-h NAME` uses that letter.
 fn help(definition: Command, words: &[OsString]) -> Option<Error> {
     let (last, before) = words.split_last()?;
     let asked = (last == "-h").then(|| before.iter().cloned().chain(["--help".into()]));
@@ -165,7 +165,7 @@ fn counts(arg: &Arg) -> bool {
     value.is_none_or(|value| !value.is_empty()) || empty_means_something(arg)
 }
 
-/// The words that say the same with clean values; none where they are a command to be run.
+/// The equivalent command line with cleaned values; none if the words are a command to run.
 fn clean(
     definition: &Command,
     matches: &ArgMatches,
@@ -242,7 +242,7 @@ fn word(arg: &Arg, flag: &str, value: &OsStr, by_variable: bool) -> OsString {
         }
         "true" | "t" | "yes" | "y" | "on" | "1" | "enable" | "enabled" | "always" => flag.into(),
         _ if by_variable => flag.into(),
-        // The strict parser says that there is no such value.
+        // Let the strict parser reject the value.
         _ => format!("{flag}={text}").into(),
     }
 }
@@ -270,7 +270,7 @@ fn cleaned(arg: &Arg, raw: &OsStr) -> Result<Vec<OsString>, Error> {
         Some(text) => text.to_owned(),
         None => decoded_variable(raw.as_bytes()).ok_or_else(|| cut(arg))?,
     };
-    // Secrets alone hide them.
+    // Only secrets hide their values.
     if arg.is_hide_env_values_set() {
         return kept(secret(&text).into());
     }
@@ -333,8 +333,7 @@ pub(crate) fn endpoint(text: &str) -> Option<(IpAddr, Option<u16>)> {
     Some((ip, None))
 }
 
-/// Reads a whole number; `what` is what it should be, as in `abc is no number of bytes`. A unit behind
-/// it may be left out.
+/// Parses an integer with an optional unit; `what` describes it for errors, as in `abc is no number of bytes`.
 pub(crate) fn number<N: TryFrom<u64>>(
     what: &'static str,
     units: &'static [&'static str],
@@ -374,7 +373,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| format!("{text} is no time, such as 30s or 2m"))
 }
 
-/// Reads a time in whole seconds, which may be none.
+/// Parses a duration in whole seconds, which may be zero.
 pub(crate) fn seconds(most: u32) -> impl Fn(&str) -> Result<u32, String> + Clone + Send + Sync {
     move |text| {
         let whole = time(text).filter(|time| time.subsec_nanos() == 0);
@@ -385,7 +384,7 @@ pub(crate) fn seconds(most: u32) -> impl Fn(&str) -> Result<u32, String> + Clone
     }
 }
 
-/// One number with a unit after the other; a number that is alone is one of seconds.
+/// Parses a sequence of numbers with units; a lone number means seconds.
 fn time(text: &str) -> Option<Duration> {
     let (mut sum, mut rest) = (Duration::ZERO, text);
     loop {

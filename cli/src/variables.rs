@@ -1,4 +1,4 @@
-//! Where the values of flags came from, if nobody typed them.
+//! The origin of flag values that were not on the command line.
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{Command, Error};
@@ -8,7 +8,7 @@ pub(crate) const LAUNCH: &str = "launch";
 
 /// What weft.service gives `weft launch` as arguments.
 const ARGS: &str = "WEFT_ARGS";
-/// Variables that are no flag's.
+/// Variables that belong to no flag.
 const OTHERS: [&str; 8] = [
     ARGS,
     "WEFT_CALLED_AS_WEAVE",
@@ -19,10 +19,10 @@ const OTHERS: [&str; 8] = [
     "WEFT_NO_REWRITE_HOSTS",
     "WEFT_RUNC",
 ];
-/// What Kubernetes tells containers of a service called `weft`, and tests their programs.
+/// Prefixes of the variables that Kubernetes sets for a service named `weft`, and that tests set.
 const NOT_MEANT_FOR_US: [&str; 4] = ["WEFT_SERVICE_", "WEFT_PORT_", "WEFT_TEST_", "WEFT_RELEASED"];
 
-/// Notes on variables that are set and look like weft's, but are not, or not here: their author counts on them.
+/// Notes on variables that look like weft's but are unknown or have no effect here, since the user relies on them.
 pub fn unknown(definition: &Command, set: impl Iterator<Item = String>) -> Vec<String> {
     let mut known: Vec<String> = OTHERS.iter().map(|&name| name.to_owned()).collect();
     let mut commands = vec![definition];
@@ -48,7 +48,7 @@ pub fn unknown(definition: &Command, set: impl Iterator<Item = String>) -> Vec<S
     .collect()
 }
 
-/// A note if `WEFT_ARGS` is set where nobody made arguments of it.
+/// A note if `WEFT_ARGS` is set but was not expanded into arguments.
 fn unused_args() -> Option<String> {
     let words = std::env::var(ARGS).ok()?;
     let given: Vec<_> = std::env::args_os().collect();
@@ -58,18 +58,18 @@ fn unused_args() -> Option<String> {
     })
 }
 
-/// Whether some of these words are not among the arguments; quotation marks are gone from those.
+/// Whether any of these words is missing from the arguments, whose quotes have been removed.
 fn is_left_out(words: &str, given: &str) -> bool {
     let mut words = words.split_whitespace();
     !words.all(|word| given.contains(&word.replace(['"', '\''], "")))
 }
 
-/// Which flags were given by a variable or in the configuration file, and how they are found there.
+/// The flags that were set by a variable or by the configuration file, each with its origin.
 #[derive(Debug, Default)]
 pub struct Variables(Vec<(String, String)>);
 
 impl Variables {
-    /// A flag has its value from there.
+    /// Records the origin of a flag's value.
     pub(crate) fn add(&mut self, flag: String, origin: String) {
         self.0.push((flag, origin));
     }
@@ -80,7 +80,7 @@ impl Variables {
         found.map(|(_, origin)| origin.as_str())
     }
 
-    /// A text about flags, with the variables that were used in their place.
+    /// Replaces the flags in a text with the variables that set them.
     pub fn named(&self, text: &str) -> String {
         let named = |word: &str| {
             let mut used = self.0.iter();
@@ -94,7 +94,7 @@ impl Variables {
         text.split(' ').map(named).collect::<Vec<_>>().join(" ")
     }
 
-    /// Has an error speak of the variable that the value came from.
+    /// Rewrites an error to name the variable that the value came from.
     pub(crate) fn blame(&self, mut error: Error) -> Error {
         let blamed = match error.get(ContextKind::InvalidArg) {
             Some(ContextValue::String(arg)) => {

@@ -1,7 +1,7 @@
 //! `weft watch`: who talks to whom on this host's network, and whether it is answered.
 //!
-//! Frames are looked at where they come into the host's bridges, from containers and from other hosts, so that each is
-//! seen once, whichever way it takes. Nothing of it is in the router's way, and streams cost nothing.
+//! Frames are captured as they enter the host's bridges, from containers and from other hosts, so each is seen once,
+//! whichever path it takes. The capture is outside the router's data path, and streams cost nothing.
 
 mod flows;
 
@@ -41,21 +41,21 @@ Examples:
   weft watch --dropped db    what gets no answer from db, and why
   weft watch --port 5432 --json";
 
-/// A flow and what became of it: one line of `weft watch`.
+/// A flow and its outcome: one line of `weft watch`.
 #[derive(Debug, Clone, Serialize)]
 pub struct FlowRecord {
     /// Unix time in milliseconds.
     time_ms: u64,
     from: String,
     to: String,
-    /// None of a ping, nor where nobody has the address.
+    /// None for a ping, or if nothing has the address.
     port: Option<u16>,
     protocol: Protocol,
     /// `answered`, `refused` or `unanswered`.
     verdict: &'static str,
-    /// Until the answer, in microseconds.
+    /// Time until the reply, in microseconds.
     answer_us: Option<u64>,
-    /// Why there was none.
+    /// Why there was no reply.
     why: Option<String>,
 }
 
@@ -81,10 +81,10 @@ impl std::fmt::Display for FlowRecord {
     }
 }
 
-/// Tells of all that begins, until `show` says that nobody reads any more.
+/// Reports every new flow, until `show` signals that the reader is gone.
 ///
 /// # Errors
-/// The router does not answer, a name in `args` is unknown, or the bridges' ports cannot be listened at.
+/// The router does not answer, a name in `args` is unknown, or the bridges' ports cannot be captured.
 pub async fn watch(
     client: &Client,
     args: &WatchArgs,
@@ -111,10 +111,10 @@ pub async fn watch(
             }
             Some(explained) = reasons.join_next() => seen.extend(explained),
             _ = refresh.tick() => {
-                // A router that is started anew is back soon; what is known of it holds until then.
+                // A restarting router is back soon; keep using its last report until then.
                 if let Ok(report) = client.status().await {
                     names = Names::read(&report);
-                    // Containers have other addresses when they come again.
+                    // Containers get new addresses when they restart.
                     who = addresses_of(&report, &args.who).unwrap_or(who);
                     frames.follow(&report).await?;
                 }
@@ -124,7 +124,7 @@ pub async fn watch(
                 let silent = flows.handle_timeout(Instant::now());
                 for flow in silent.iter().filter(|flow| is_wanted(flow, &who, args.port)) {
                     let unanswered = names.seen(flow, Verdict::Unanswered);
-                    // Whoever tries all addresses is not to have the router explain each.
+                    // Cap the diagnoses, so that an address scan does not make the router explain every address.
                     if reasons.len() < MOST_REASONS {
                         reasons.spawn(explain(client.clone(), flow.to.0, unanswered));
                     } else {
@@ -160,13 +160,13 @@ fn addresses_of(report: &Report, who: &[String]) -> anyhow::Result<Vec<IpAddr>> 
     Ok(all?.concat())
 }
 
-/// Whether one of these, or anybody where none is named, says or hears it at this port.
+/// Whether a flow involves one of these addresses (any, if there are none) and this port.
 fn is_wanted(flow: &Flow, who: &[IpAddr], port: Option<u16>) -> bool {
     let is_one = who.is_empty() || who.contains(&flow.from.0) || who.contains(&flow.to.0);
     is_one && port.is_none_or(|port| port == flow.to.1)
 }
 
-/// What addresses are called.
+/// The names of addresses.
 #[derive(Debug, Default)]
 struct Names(HashMap<IpAddr, String>);
 
@@ -214,13 +214,13 @@ impl Names {
 }
 
 const ANSWERED: &str = "answered";
-/// What the address is called where containers ask for names.
+/// The display name of the resolver's address.
 const RESOLVER: &str = "resolver";
-/// How often it is looked for what got no answer.
+/// How often to check for unanswered flows.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often names and ports are read again.
 const NAMES_INTERVAL: Duration = Duration::from_secs(5);
-/// Reasons that are looked for at a time.
+/// Maximum number of concurrent diagnoses.
 const MOST_REASONS: usize = 8;
 
 #[cfg(test)]

@@ -1,18 +1,18 @@
-//! The program under the name `weave`, so that scripts for Weave Net run as they are.
+//! The program when invoked as `weave`, so that scripts for Weave Net run unchanged.
 //!
-//! One table has the variables, another what is called otherwise there. The behaviour is weft's own: the program calls
-//! itself again under its own name, with these in its environment.
+//! One table maps the variables, another the names that differ. The behaviour is weft's own: the program runs itself
+//! again under its own name, with the mapped variables in its environment.
 
 use std::ffi::{OsStr, OsString};
 use std::process::Command;
 
 use weft_plugin::network::DOCKER_NETWORK;
 
-/// What scripts call.
+/// The name that scripts invoke.
 pub const NAME: &str = "weave";
-/// The release of it whose commands and words these are.
+/// The Weave Net release whose commands and output are emulated.
 pub(crate) const VERSION: &str = "2.8.1";
-/// Set where the program was called so.
+/// Set when the program was invoked as `weave`.
 const CALLED: &str = "WEFT_CALLED_AS_WEAVE";
 
 /// Weave Net's variables and weft's.
@@ -27,15 +27,15 @@ const VARIABLES: [(&str, &str); 9] = [
     ("WEAVE_IPALLOC_RANGE", "WEFT_IPALLOC_RANGE"),
     ("WEAVE_CNI_PLUGIN_DIR", "WEFT_CNI_BIN_DIR"),
 ];
-/// What scripts rely on without saying it.
+/// The defaults that scripts implicitly rely on.
 const DEFAULTS: [(&str, &str); 3] = [
     ("WEFT_HTTP_ADDR", "127.0.0.1:6784"),
     ("WEFT_BRIDGE", "weave"),
     ("WEFT_DNS_DOMAIN", "weave.local."),
 ];
-/// Where Docker's proxy listens, too, where Docker is reached by TCP.
+/// The proxy's additional listen address when Docker is reached over TCP.
 const PROXY_PORT: &str = "tcp://0.0.0.0:12375";
-/// Commands that were there once; scripts are told what took their place.
+/// Commands that Weave Net has removed; the error names their replacements.
 const REMOVED: [&str; 9] = [
     "run",
     "start",
@@ -47,15 +47,15 @@ const REMOVED: [&str; 9] = [
     "stop-proxy",
     "stop-plugin",
 ];
-/// What is no container, in the list of those that hold something.
+/// Holders that are not containers, with their names in weft and in Weave Net.
 const HOLDERS: [(&str, &str); 2] = [
     ("weft:expose", "weave:expose"),
     ("weft:extern", "weave:extern"),
 ];
-/// What Docker's plugin is called there, beside the network that it makes.
+/// Weave Net's names for the Docker plugin; the first is also the name of its network.
 const DRIVERS: [&str; 2] = [NAME, "weavemesh"];
 
-/// Why `weave WORDS` cannot be done, if it is a command that is no more.
+/// The error for `weave WORDS`, if that command has been removed.
 pub fn removed(words: &[OsString]) -> Option<String> {
     let command = words.iter().find(|word| *word != "--local")?.to_str()?;
     REMOVED.contains(&command).then(|| {
@@ -65,20 +65,20 @@ pub fn removed(words: &[OsString]) -> Option<String> {
     })
 }
 
-/// The call of `program` that does what `weave WORDS` says.
+/// The invocation of `program` that is equivalent to `weave WORDS`.
 pub fn command(
     program: &OsStr,
     words: &[OsString],
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Command {
     let given = |name: &str| variable(name).filter(|value| !value.is_empty());
-    // There it says that no container is to be started for the command, which is so here anyway.
+    // In Weave Net, `--local` runs the command without starting a container, as weft always does.
     let words = match words.split_first() {
         Some((first, rest)) if first == "--local" => rest,
         Some(_) | None => words,
     };
     let ours = words.iter().map(|word| match word.to_str() {
-        // Alone it fetches images, of which there are none, and puts the CNI plugin in its place.
+        // A bare `setup` pulls images, of which weft has none, and installs the CNI plugin.
         Some("setup") if words.len() == 1 => "setup-cni".into(),
         // The one long option that may have a single hyphen.
         Some(word) if word.starts_with("-iprange") => format!("-{word}").into(),
@@ -95,7 +95,7 @@ pub fn command(
     let defaults = { DEFAULTS.into_iter() }.map(|(name, value)| (name, OsString::from(value)));
     let named = VARIABLES.into_iter();
     let named = named.filter_map(|(theirs, ours)| Some((ours, given(theirs)?)));
-    // Weave's own variables come behind the defaults, and so replace them.
+    // Weave Net's variables come after the defaults, and so override them.
     for (name, value) in defaults.chain(named) {
         if given(name).is_none() {
             command.env(name, value);
@@ -108,7 +108,7 @@ fn is_listener(word: &OsString) -> bool {
     word.as_encoded_bytes().starts_with(b"-H")
 }
 
-/// Whether the program was called so.
+/// Whether the program was invoked as `weave`.
 pub fn is_called() -> bool {
     std::env::var_os(CALLED).is_some()
 }
@@ -119,24 +119,24 @@ pub(crate) fn container(id: &str) -> String {
     holder.map_or(id, |(_, theirs)| theirs).to_owned()
 }
 
-/// Whether a host with this bridge has Weave Net's names beside weft's, in Docker and in the metrics: scripts for Weave
-/// Net launched weft there, or it has taken over.
+/// Whether a host with this bridge also uses Weave Net's names, in Docker and in the metrics: either Weave Net scripts
+/// launched weft there, or weft replaced Weave Net.
 pub fn is_heir(bridge: &str) -> bool {
     is_called() || bridge == NAME
 }
 
-/// Has a program take itself for called so.
+/// Makes a command behave as if invoked as `weave`.
 pub fn call(command: &mut Command) {
     command.env(CALLED, "1");
 }
 
-/// Who holds something there, as weft knows it.
+/// Translates a Weave Net holder name to weft's.
 pub fn holder(theirs: &str) -> &str {
     let holder = HOLDERS.iter().find(|(_, known)| theirs == *known);
     holder.map_or(theirs, |(ours, _)| ours)
 }
 
-/// What the network is called that Docker has without anybody asking for it.
+/// The name of the Docker network that is created automatically.
 pub fn docker_network(weave: bool) -> &'static str {
     match weave {
         true => NAME,
@@ -144,7 +144,7 @@ pub fn docker_network(weave: bool) -> &'static str {
     }
 }
 
-/// Further names that Docker's plugin has.
+/// Additional names of the Docker plugin.
 pub fn drivers(weave: bool) -> &'static [&'static str] {
     match weave {
         true => &DRIVERS,

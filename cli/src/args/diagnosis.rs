@@ -1,4 +1,4 @@
-//! The arguments of the commands that look for what is wrong.
+//! The arguments of the diagnostic commands.
 
 use std::time::Duration;
 

@@ -62,7 +62,7 @@ pub struct AddGatewayArgs {
 /// Containers that use a gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Users {
-    /// All there are.
+    /// All containers.
     All,
     /// Those with this label.
     Label(String, String),

@@ -58,7 +58,7 @@ pub struct TestPolicyArgs {
     pub to: Destination,
 }
 
-/// Whom a container would talk to.
+/// The destination of a container's traffic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Destination {
     /// A name or an address.

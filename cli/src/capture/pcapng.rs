@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::ping::micros;
 
-/// Writes frames as they come; interfaces are introduced when they are first met.
+/// Writes frames as they arrive; each interface is declared on first use.
 #[derive(Debug)]
 pub(super) struct Writer<W> {
     out: W,
@@ -28,7 +28,7 @@ impl<W: Write> Writer<W> {
         })
     }
 
-    /// Writes a frame that came in by an interface at a time.
+    /// Writes a frame with its ingress interface and timestamp.
     pub(super) fn frame(
         &mut self,
         port: &Arc<str>,
@@ -61,7 +61,7 @@ impl<W: Write> Writer<W> {
         block(&mut self.out, PACKET, &body)
     }
 
-    /// Hands on what was written so far.
+    /// Flushes the output.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
     }
@@ -81,7 +81,7 @@ fn option(body: &mut Vec<u8>, code: u16, value: &[u8]) {
     padded(body, value);
 }
 
-/// All is in words of four bytes.
+/// Everything is padded to a multiple of four bytes.
 fn padded(body: &mut Vec<u8>, bytes: &[u8]) {
     body.extend(bytes);
     body.resize(body.len().next_multiple_of(4), 0);

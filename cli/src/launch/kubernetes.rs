@@ -1,4 +1,4 @@
-//! What the router is told of a Kubernetes cluster.
+//! The router's Kubernetes arguments.
 
 use std::path::PathBuf;
 

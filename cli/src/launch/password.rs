@@ -26,7 +26,7 @@ pub(crate) fn read_password(path: &Path) -> anyhow::Result<Password> {
 pub struct Password(String);
 
 impl Password {
-    /// The characters that count.
+    /// The cleaned password.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -39,7 +39,7 @@ impl fmt::Debug for Password {
 }
 
 impl From<&str> for Password {
-    /// The first line that is not blank, so that a file and a variable with its text give the same.
+    /// Takes the first non-blank line, so that a file and a variable with the same text give the same password.
     fn from(text: &str) -> Self {
         Self(secret(text).to_owned())
     }

@@ -1,7 +1,7 @@
-//! The steps of a move on this host: the routers, the bridges, and what is plugged into them.
+//! The migration steps on this host: the routers, the bridges, and their ports.
 //!
-//! Weave Net's bridge is put aside under another name and kept for the way back, with its router's own port. All other
-//! ports are plugged into weft's bridge, which has the name from then on.
+//! Weave Net's bridge is renamed and kept for rollback, along with its router's port. All other ports move to weft's
+//! bridge, which takes over the name.
 
 use std::io::{self, Read};
 use std::net::IpAddr;
@@ -35,13 +35,13 @@ use crate::weave_name;
 
 /// What Weave Net's bridge is called while weft has its name.
 const OLD_BRIDGE: &str = "weave-old";
-/// What the ports begin with that stay on it: that of its router, and those of bridges joined to it.
+/// Name prefixes of the ports that stay on the old bridge: its router's, and those of joined bridges.
 const ROUTER_PORTS: [&str; 2] = ["vethwe-", "vethweb"];
-/// What containers' ports begin with there.
+/// The name prefix of Weave Net's container ports.
 const THEIR_PREFIX: &str = "vethwepl";
 /// How many characters follow.
 const THEIR_DIGITS: usize = 7;
-/// Seconds that Weave Net's router has to end by itself.
+/// Seconds that Weave Net's router gets to stop gracefully.
 const STOP_TIMEOUT: i32 = 1;
 /// How long weft may take to start, and to reach the others.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,7 +49,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(20);
 const NOT_STARTED: &str = "weft did not start";
 
-/// How it is started beside Weave Net, so that neither is in the other's way.
+/// The flags that let weft run beside Weave Net without conflicts.
 const BESIDE: [&str; 7] = [
     "--bridge=weft",
     "--status-addr=",
@@ -70,7 +70,7 @@ pub(super) async fn launch_beside(client: &Client, found: &Found, port: u16) -> 
     if let Some(dns) = dns {
         command.arg(format!("--dns-domain={}", dns.domain));
     }
-    // Where they will be once they have moved.
+    // Use the port that they will listen on after they migrate.
     let others = found.report.neighbours().into_iter();
     command.args(others.map(|ip| format!("{ip}:{}", router.port)));
     if let Some(password) = found.service.variable("WEAVE_PASSWORD") {
@@ -82,7 +82,7 @@ pub(super) async fn launch_beside(client: &Client, found: &Found, port: u16) -> 
 
 fn launch_command(client: &Client) -> Command {
     let mut command = program(client);
-    // It outlives us, whatever variables and the configuration file say.
+    // The router must outlive this process, regardless of variables and the configuration file.
     command.args(["launch", "--foreground=false"]);
     command
 }
@@ -94,7 +94,7 @@ async fn launch(client: &Client, command: &mut Command) -> anyhow::Result<()> {
         .spawn()
         .context(NOT_STARTED)?;
     let begin = Instant::now();
-    // It ends only when Docker can use it, which is later.
+    // The command exits only later, once Docker can use the router.
     while client.network().await.is_err() {
         let ended = child.try_wait().context(NOT_STARTED)?;
         if ended.is_some() || begin.elapsed() > START_TIMEOUT {
@@ -105,16 +105,16 @@ async fn launch(client: &Client, command: &mut Command) -> anyhow::Result<()> {
         }
         sleep(POLL).await;
     }
-    // Nobody reads the rest of what it says.
+    // Discard the rest of its output.
     std::thread::spawn(move || child.wait_with_output());
     Ok(())
 }
 
-/// Starts the process that keeps the names of both networks alike.
+/// Starts the process that synchronizes the names of both networks.
 pub(super) fn keep_names(client: &Client) {
     let mut command = program(client);
     command.args(["migrate", "names"]).stderr(Stdio::null());
-    // Without it containers reach each other by address.
+    // If this fails, containers can still reach each other by address.
     let _ = command.process_group(0).spawn();
 }
 
@@ -129,7 +129,7 @@ fn program(client: &Client) -> Command {
     command
 }
 
-/// Ends weft where it was beside Weave Net, which it is to follow. Its state stays.
+/// Stops the weft router that ran beside Weave Net, which it is about to replace. Its state is kept.
 pub(super) async fn leave_both(client: &Client) -> anyhow::Result<()> {
     names::forget(client).await?;
     client.stop().await?;
@@ -140,7 +140,7 @@ pub(super) async fn leave_both(client: &Client) -> anyhow::Result<()> {
     Ok(links.del_link(SECOND_BRIDGE).await?)
 }
 
-/// Whether somebody listens there.
+/// Checks that something listens at this address.
 pub(super) async fn reach(first: &str) -> io::Result<()> {
     let connecting = async {
         let (host, port) = first.rsplit_once(':').unwrap_or((first, ""));
@@ -154,7 +154,7 @@ pub(super) async fn reach(first: &str) -> io::Result<()> {
         .map(drop)
 }
 
-/// Puts weft in the place of Weave Net.
+/// Replaces Weave Net with weft.
 pub(super) async fn take_over(
     client: &Client,
     found: &Found,
@@ -174,7 +174,7 @@ pub(super) async fn take_over(
     })
     .await?;
     if first.is_some() {
-        // Containers are attached in any case; what waits for others is said then.
+        // Attach containers even if no peer connects; anything that waits for peers is reported then.
         let is_connected = |router: &Router| router.target_status.iter().any(|t| t.connected);
         until(client, CONNECT_TIMEOUT, is_connected).await?;
         let (targets, replace) = (peers, true);
@@ -202,7 +202,7 @@ async fn plug_over(
     Ok(ports)
 }
 
-/// Has the host keep its addresses on the network.
+/// Keeps the host's exposed addresses on the network.
 async fn expose_again(client: &Client, links: &Netlink, record: &Record) -> anyhow::Result<()> {
     let mut exposed = Vec::new();
     for (addr, prefix) in links.list_addresses(OLD_BRIDGE).await? {
@@ -245,14 +245,14 @@ async fn bring_names(client: &Client, report: &Report) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Asks for the addresses that this host had to give out, and gives them back free: new containers get them.
+/// Acquires the addresses that this host could allocate under Weave Net, and leaves them free for new containers.
 async fn bring_addresses(client: &Client, report: &Report) {
     let Some(subnet) = own_subnet(report) else {
         return;
     };
     let holder = ContainerId::external();
     let asked = timeout(CONNECT_TIMEOUT, client.allocate(&holder, Some(subnet)));
-    // Without them it asks others, who have some when all hosts have moved.
+    // If this fails, the router asks its peers, which have addresses once all hosts have moved.
     if let Ok(Ok(cidr)) = asked.await {
         let _ = client.free(&holder, cidr.addr()).await;
     }
@@ -275,14 +275,14 @@ fn own_subnet(report: &Report) -> Option<Cidr> {
     subnets.min_by_key(|subnet| subnet.prefix())
 }
 
-/// Puts Weave Net's bridge back in its place, with all containers, and takes away what weft has here.
+/// Restores Weave Net's bridge with all containers, and removes weft from this host.
 pub(super) async fn release(client: &Client, record: &Record) -> anyhow::Result<()> {
     let links = Netlink::new()?;
     let is_aside = links.exists(OLD_BRIDGE).await?;
     if is_aside && links.exists(BRIDGE).await? {
         let containers = |port: &str| port.starts_with(HOST_PREFIX) || port.starts_with("vethw");
         for port in plug_over(&links, BRIDGE, OLD_BRIDGE, containers).await? {
-            // What weft made goes when weft does.
+            // Ports with weft's prefix would be removed along with weft.
             if let Some(digits) = port.strip_prefix(HOST_PREFIX) {
                 let digits = digits.get(..THEIR_DIGITS).unwrap_or(digits);
                 links
@@ -303,7 +303,7 @@ pub(super) async fn release(client: &Client, record: &Record) -> anyhow::Result<
     Ok(())
 }
 
-/// Takes away all that weft has on this host, with this bridge.
+/// Removes all of weft from this host, including this bridge.
 pub(super) async fn clear(client: &Client, bridge: &str) -> anyhow::Result<()> {
     let name = |text: &str| text.parse().map_err(|error: String| anyhow!(error));
     let args = ResetArgs {

@@ -1,8 +1,7 @@
-//! Names on both sides while a cluster moves: containers on weft are found by those on Weave Net, and the other way
-//! round.
+//! Synchronizes names during a migration, so that containers on weft and on Weave Net can resolve each other.
 //!
-//! A look compares both tables and makes the differences good. What came from the other side is registered for a
-//! holder of its own, by which it is known, and never goes back.
+//! Each pass compares the two tables and fixes the differences. Imported names are registered under a dedicated holder,
+//! which identifies them, so they are never copied back.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -15,17 +14,17 @@ use weft_api::{CallError, Client, ContainerId};
 
 use super::weave_net::WeaveNet;
 
-/// Who holds Weave Net's names here, and ours there.
+/// The holders of Weave Net's names in weft, and of weft's names in Weave Net.
 const THEIRS: &str = "weave-net";
 const OURS: &str = "weft";
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The migration counts as finished after this long without one of the two routers.
 const OVER: Duration = Duration::from_secs(120);
 
-/// A name with the domain and a dot behind, and what it stands for.
+/// A fully qualified name with its trailing dot, and its address.
 type Record = (String, IpAddr);
 
-/// Keeps both tables alike as long as both routers run, unless another process does.
+/// Keeps both tables in sync while both routers run, unless another process already does.
 pub(super) async fn keep(router: &Client, weave: &WeaveNet) {
     let lock = File::create(router.socket().with_file_name("migrate.lock"));
     let Some(_lock) = lock.ok().filter(|lock| lock.try_lock().is_ok()) else {
@@ -33,7 +32,7 @@ pub(super) async fn keep(router: &Client, weave: &WeaveNet) {
     };
     let mut last = Instant::now();
     while last.elapsed() < OVER {
-        // One that is started anew is back in a moment.
+        // A router that restarts is back in a moment.
         if exchange(router, weave).await.is_ok() {
             last = Instant::now();
         }

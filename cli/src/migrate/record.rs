@@ -1,4 +1,4 @@
-//! What it takes to bring a moved host back to Weave Net, in a file beside the router's state.
+//! The record needed to roll a migrated host back to Weave Net, in a file beside the router's state.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -12,12 +12,12 @@ use crate::flag_parsers::DEFAULT_STATE_DIR;
 
 const FILE: &str = "weave-net.json";
 
-/// How Weave Net was on this host.
+/// Weave Net's setup on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     /// Its router's container.
     pub(super) container: String,
-    /// When Docker started that by itself.
+    /// That container's Docker restart policy.
     pub(super) restart: String,
     /// The addresses of the host on its bridge.
     pub(super) exposed: Vec<Cidr>,
@@ -46,7 +46,7 @@ impl Record {
     }
 }
 
-/// Where it is.
+/// The path of the record.
 pub(super) fn path() -> PathBuf {
     Path::new(DEFAULT_STATE_DIR).join(FILE)
 }

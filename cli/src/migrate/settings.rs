@@ -1,4 +1,4 @@
-//! Weave Net's settings as weft's, in its configuration file: so they hold at every later start.
+//! Converts Weave Net's settings into weft's configuration file, so that they apply at every later start.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -13,12 +13,12 @@ use super::weave_net::Report;
 use crate::config_file;
 use crate::output::lines;
 
-/// The first line of a file that was written here.
+/// The first line of a file that this module wrote.
 const HEADER: &str = "# Written by `weft migrate`, from the settings of Weave Net.";
 /// The file beside it with the password, which only root may read.
 const PASSWORD: &str = "password";
 
-/// What the report does not say.
+/// Settings that are not in the report.
 #[derive(Debug, Default)]
 pub(super) struct Beyond<'a> {
     pub(super) password: Option<&'a str>,
@@ -49,7 +49,7 @@ pub(super) fn write(report: &Report, beyond: &Beyond<'_>) -> anyhow::Result<()> 
     put(path, &text(report, beyond, &password), 0o644)
 }
 
-/// Takes away what was written.
+/// Removes the files that were written.
 pub(super) fn remove() -> anyhow::Result<()> {
     let path = Path::new(config_file::USUAL);
     if !fs::read_to_string(path).is_ok_and(|text| text.starts_with(HEADER)) {
@@ -111,11 +111,11 @@ fn text(report: &Report, beyond: &Beyond<'_>, password: &Path) -> String {
         None => settings.push(("no-dns", json!(true))),
         Some(dns) => {
             settings.push(("dns-domain", json!(dns.domain)));
-            // Running containers go on asking there.
+            // Running containers keep querying that address.
             settings.push(("dns-also-listen", json!(dns.address)));
         }
     }
-    // What JSON has for these values is TOML as well.
+    // The JSON form of these values is also valid TOML.
     let line = |(key, value): (&str, Value)| format!("{key} = {value}");
     format!("{HEADER}\n{}", lines(settings.into_iter().map(line)))
 }

@@ -1,4 +1,4 @@
-//! Weave Net's router on this host, as far as a move reads it and tells it names.
+//! A client for Weave Net's local router: enough for a migration to read its state and register names.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Where it takes commands, unless `WEAVE_HTTP_ADDR` says otherwise.
+/// Its API address, unless `WEAVE_HTTP_ADDR` overrides it.
 pub(super) const USUAL_ADDRESS: &str = "127.0.0.1:6784";
 /// Its container, unless `WEAVE_CONTAINER_NAME` says otherwise.
 const USUAL_CONTAINER: &str = "weave";
@@ -19,14 +19,14 @@ const ANSWER: Duration = Duration::from_secs(10);
 /// The longest answer, in bytes.
 const MAX_ANSWER: u64 = 64 << 20;
 
-/// Where it is.
+/// The address and container of Weave Net's router.
 #[derive(Debug, Clone)]
 pub(super) struct WeaveNet {
     address: String,
     pub(super) container: String,
 }
 
-/// What it says of itself.
+/// Its status report.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Report {
@@ -54,7 +54,7 @@ struct Connection {
     state: String,
 }
 
-/// Addresses it gives out.
+/// Its address allocation state.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Ipam {
@@ -63,7 +63,7 @@ pub(super) struct Ipam {
     pub(super) entries: Option<Vec<Entry>>,
 }
 
-/// Part of the range, and whose it is.
+/// A part of the range, and its owner.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Entry {
@@ -82,7 +82,7 @@ pub(super) struct Dns {
     entries: Option<Vec<Name>>,
 }
 
-/// A name and what it stands for.
+/// A DNS record.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Name {
@@ -104,7 +104,7 @@ impl Report {
         ips(established.map(|connection| &connection.address))
     }
 
-    /// All names there are.
+    /// All names that have not been deleted.
     pub(super) fn names(&self) -> impl Iterator<Item = &Name> {
         let entries = self.dns.iter().flat_map(|dns| dns.entries.iter().flatten());
         entries.filter(|name| name.tombstone == 0)
@@ -119,7 +119,7 @@ pub(super) fn ips<'a>(endpoints: impl Iterator<Item = &'a String>) -> Vec<String
 }
 
 impl WeaveNet {
-    /// That of this host.
+    /// The Weave Net router of this host.
     pub(super) fn of_host() -> Self {
         let variable = |name: &str, usual: &str| {
             let given = std::env::var(name).ok().filter(|value| !value.is_empty());
@@ -141,7 +141,7 @@ impl WeaveNet {
         let address = &self.address;
         let exchange = async {
             let mut stream = TcpStream::connect(address).await?;
-            // So the answer ends where the connection does.
+            // With HTTP/1.0 the response ends when the connection closes.
             let request = format!("{method} {path} HTTP/1.0\r\nAccept: application/json\r\n\r\n");
             stream.write_all(request.as_bytes()).await?;
             let mut answer = Vec::new();

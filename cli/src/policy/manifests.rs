@@ -1,4 +1,4 @@
-//! Reads manifests from YAML, of which JSON is a part.
+//! Reads manifests from YAML, which includes JSON.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -9,7 +9,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Map, Value};
 use weft_api::values::decoded;
 
-/// The manifests in a file, one behind the other or in a list; `-` is standard input.
+/// The manifests in a file, as consecutive documents or as a list; `-` is standard input.
 pub(super) fn read(file: &Path) -> anyhow::Result<Vec<Value>> {
     let mut bytes = Vec::new();
     let input: io::Result<Box<dyn Read>> = match file.to_str() {
@@ -21,7 +21,7 @@ pub(super) fn read(file: &Path) -> anyhow::Result<Vec<Value>> {
     parse(file, &decoded(&bytes))
 }
 
-/// The manifests in a text that is of this file.
+/// Parses the manifests in `text`, which was read from `file`.
 pub(crate) fn parse(file: &Path, text: &str) -> anyhow::Result<Vec<Value>> {
     let file = file.display();
     let documents = pieces(text).into_iter().map(Yaml::load_from_str);
@@ -43,7 +43,7 @@ pub(crate) fn parse(file: &Path, text: &str) -> anyhow::Result<Vec<Value>> {
     Ok(manifests)
 }
 
-/// Documents of JSON may follow each other with nothing between them, where YAML wants a line.
+/// JSON documents may follow each other directly, whereas YAML needs a separator line.
 fn pieces(text: &str) -> Vec<&str> {
     let mut documents = Deserializer::from_str(text).into_iter::<IgnoredAny>();
     let (mut pieces, mut begin) = (Vec::new(), 0);
@@ -83,7 +83,7 @@ fn value(yaml: Yaml<'_>) -> Result<Value, &'static str> {
     }
 }
 
-/// Adds what stands under the key `<<`, one mapping or several, as far as it is not there.
+/// Merges in the mappings under the key `<<`, without overriding existing keys.
 fn merge(mut pairs: Map<String, Value>) -> Result<Map<String, Value>, &'static str> {
     let others = match pairs.remove("<<") {
         None => return Ok(pairs),
@@ -101,7 +101,7 @@ fn merge(mut pairs: Map<String, Value>) -> Result<Map<String, Value>, &'static s
     Ok(pairs)
 }
 
-/// More bytes than any file of policies has.
+/// The file size limit in bytes; larger than any real policy file.
 const MAX_FILE: u64 = 16 << 20;
 
 #[cfg(test)]

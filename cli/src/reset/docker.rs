@@ -1,4 +1,4 @@
-//! What a reset does about Docker: its networks of weft's driver, and the plugin that serves them.
+//! The Docker part of a reset: the networks that use weft's driver, and the plugin that serves them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,15 +11,15 @@ use weft_plugin::proxy::own_socket;
 
 use crate::weave_name;
 
-/// Has Docker forget its network `weft`, for which it asks the plugin, and then the plugin end: it does
-/// when its socket is gone. `docker` is Docker's own socket.
+/// Removes Docker's network `weft`, which needs the plugin, and then stops the plugin by deleting its socket. `docker`
+/// is Docker's own socket.
 pub(super) async fn end_plugin(
     socket: &Path,
     bridge: &str,
     docker: Result<PathBuf, DockerError>,
 ) -> anyhow::Result<Vec<String>> {
     if fs::symlink_metadata(socket).is_err() {
-        // Somebody deleted it, but not what we noted of it.
+        // The socket was deleted, but our record of it remains.
         let _ = own_socket::remove(socket);
         return Ok(Vec::new());
     }
@@ -56,8 +56,8 @@ fn kept(network: &str, why: &str) -> String {
     )
 }
 
-/// What to do about containers on Docker's networks of weft's driver. Where Docker does not answer, it is said why the
-/// network stays.
+/// Advice on containers that are still on Docker networks of weft's driver. If Docker does not answer, the reason why
+/// the network remains is reported.
 async fn containers_left(docker: &Path) -> Option<String> {
     let look = async {
         let docker = Docker::open_at(docker).await?;

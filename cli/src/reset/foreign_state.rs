@@ -6,8 +6,8 @@ use std::path::Path;
 use serde_json::Value;
 use weft_api::values::decoded;
 
-/// Whether this file is there and not a state of weft's. One that is damaged is weft's as long as the word is in it that all
-/// its states begin with, and so is one with nothing in it.
+/// Whether this file exists and is not a weft state file. A damaged file counts as weft's if it contains the word that
+/// every state file starts with, and so does an empty file.
 pub(super) fn is_foreign(path: &Path) -> bool {
     let Ok(bytes) = fs::read(path) else {
         return false;

@@ -1,7 +1,7 @@
 //! `weft setup kubernetes`: makes this host a node whose pods are on weft's network.
 //!
-//! The host has its address there first, since it is the pods' gateway and the API server reaches pods by it; then the
-//! plugin is in place, and last the network, with which the node becomes ready.
+//! First the host gets its address on the network, since it is the pods' gateway and the API server reaches pods
+//! through it. Then the plugin is installed, and last the network, which makes the node ready.
 
 use std::env;
 use std::path::Path;
@@ -60,7 +60,7 @@ impl Caller {
         Ok(())
     }
 
-    /// Gives the host its address as soon as there is a router that has one for it.
+    /// Exposes the host as soon as a router is running and has an address for it.
     async fn expose_gateway(&mut self) -> Done {
         let client = self.client.clone();
         let mut told = String::new();
@@ -88,8 +88,8 @@ impl Caller {
     }
 }
 
-/// Whether weft is no part of the cluster any more: `kubectl delete -f` takes the service account's rights away before it
-/// ends the pods, which an upgrade does not.
+/// Whether weft has been removed from the cluster: unlike an upgrade, `kubectl delete -f` revokes the service account's
+/// permissions before it stops the pods.
 async fn is_removed(account: &Path) -> bool {
     let variable = |name: &str| env::var(name).ok();
     let Ok(account) = Account::new(account, variable) else {
@@ -108,7 +108,7 @@ async fn is_removed(account: &Path) -> bool {
     )
 }
 
-/// How often a router that is not there is looked for.
+/// The retry interval while the router is not running.
 const RETRY: Duration = Duration::from_millis(500);
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! Labelled lines, as `weft status` begins with.
+//! Labelled lines, as at the start of `weft status`.
 
 use std::fmt::{Display, Write};
 
-/// Labelled lines, the labels ending in one column.
+/// Lines with right-aligned labels.
 #[derive(Default)]
 pub(crate) struct Lines(pub(crate) String);
 

@@ -1,4 +1,4 @@
-//! Fills a template that was read.
+//! Evaluates a parsed template.
 
 use std::cmp::Ordering;
 use std::iter::from_fn;
@@ -23,7 +23,7 @@ pub(super) fn fill(nodes: &[Node], report: &Value) -> Result<String, TemplateErr
 
 struct Scope<'a> {
     report: &'a Value,
-    /// The item of each `range` and `with` around, the innermost one last.
+    /// The current item of each enclosing `range` and `with`, innermost last.
     here: Vec<Value>,
     variables: Vec<(String, Value)>,
     out: String,
@@ -175,7 +175,7 @@ fn describe(value: &Value) -> String {
     }
 }
 
-/// What is printed for a value: text as it is, nothing for what is not there, lists as JSON.
+/// Formats a value: strings verbatim, null as nothing, lists as JSON.
 fn shown(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -184,7 +184,7 @@ fn shown(value: &Value) -> String {
     }
 }
 
-/// Whether a condition holds: not for nothing, zero, and what is empty.
+/// Whether a value counts as true: null, zero and empty values do not.
 fn is_true(value: &Value) -> bool {
     match value {
         Value::Null => false,

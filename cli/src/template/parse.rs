@@ -42,7 +42,7 @@ pub(super) enum Kind {
     Range,
 }
 
-/// Commands with `|` between, each of which gets what the one before gives; with the text it was read from.
+/// Commands separated by `|`, each receiving the result of the previous one, and their source text.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Pipeline {
     pub(super) commands: Vec<Vec<Term>>,
@@ -86,7 +86,7 @@ enum Part {
     Action(String),
 }
 
-/// Takes the text apart at its braces; `{{-` and `-}}` take the blanks beside them away.
+/// Splits the text at its braces; `{{-` and `-}}` trim the adjacent whitespace.
 fn split(template: &str) -> Result<Vec<Part>, TemplateError> {
     let mut parts = Vec::new();
     let mut rest = template;
@@ -117,7 +117,7 @@ fn split(template: &str) -> Result<Vec<Part>, TemplateError> {
     Ok(parts)
 }
 
-/// Where the braces close, those within quotes left out.
+/// The position of the closing braces, ignoring those in quotes.
 fn end_of_action(text: &str) -> Option<usize> {
     let mut quote = None;
     let mut escaped = false;
@@ -132,7 +132,7 @@ fn end_of_action(text: &str) -> Option<usize> {
             None => {}
         }
     }
-    // Not a quotation then.
+    // An unclosed quote is not a string.
     text.find("}}").filter(|_| quote.is_some())
 }
 
@@ -142,7 +142,7 @@ struct Parser {
 }
 
 impl Parser {
-    /// Nodes up to an `else` or `end`, which is left.
+    /// Parses nodes up to an `else` or `end`, which is not consumed.
     fn nodes(&mut self) -> Result<Vec<Node>, TemplateError> {
         let mut nodes = Vec::new();
         while let Some(part) = self.parts.next_if(|part| !ends_block(part)) {
@@ -156,7 +156,7 @@ impl Parser {
 
     fn action(&mut self, action: &str) -> Result<Node, TemplateError> {
         if action.is_empty() {
-            // No step at all from the report is the report.
+            // An empty path means the whole report.
             return self.action(".");
         }
         let (word, rest) = first_word(action);
@@ -186,7 +186,7 @@ impl Parser {
             Some(Part::Action(other)) if other == "else" => {
                 (self.nodes()?, is_end(self.parts.next()))
             }
-            // The rest of the block is one of its own, with the same end.
+            // The rest is a nested block that shares the same `end`.
             Some(Part::Action(other)) if other.starts_with("else if") => {
                 let condition = other.get("else if".len()..).unwrap_or_default();
                 (vec![self.block(Kind::If, &other, condition)?], true)

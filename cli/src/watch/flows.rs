@@ -1,8 +1,8 @@
-//! Who talks to whom, and what became of it: a machine that is told of frames and of time.
+//! Tracks flows and their outcomes: a state machine driven by frames and time.
 //!
-//! Whatever begins is a question: the first segment of a TCP connection, a datagram, an echo request. It is told of
-//! once, when it is answered or refused, or when no answer has come for some seconds. That somebody has an address is
-//! not told: what is sent to it follows.
+//! Each flow starts with a request: the first segment of a TCP connection, a datagram, or an echo request. It is
+//! reported once: when it is answered or refused, or after a few seconds without a reply. Successful address resolution
+//! is not reported, since the traffic to that address follows.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -17,9 +17,9 @@ use serde::Serialize;
 pub(crate) enum Protocol {
     Tcp,
     Udp,
-    /// An echo request; its port is the number of the ping.
+    /// An echo request; its port is the ping's identifier.
     Ping,
-    /// Who has an address? Asked before anything can be sent to it.
+    /// Address resolution, which precedes any traffic to an address.
     Arp,
 }
 
@@ -41,35 +41,35 @@ impl Flow {
     }
 }
 
-/// What became of a question.
+/// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// After this long.
     Answered(Duration),
-    /// Nothing listens there, or a firewall says no.
+    /// Nothing listens there, or a firewall rejects it.
     Refused,
     Unanswered,
 }
 
-/// What a frame is to a flow.
+/// A frame's role in a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Sign {
     Question,
-    /// A question if it is none's answer.
+    /// A request, unless it answers another flow.
     Either,
     Answer,
     Refusal,
 }
 
-/// All flows of the last moments.
+/// All recent flows.
 #[derive(Debug, Default)]
 pub(crate) struct Flows {
-    /// When each was asked, and whether it has been told of.
+    /// When each flow started, and whether it has been reported.
     asked: HashMap<Flow, (Instant, bool)>,
 }
 
 impl Flows {
-    /// A frame came by. Says what became of a flow, if that is clear now.
+    /// Handles a frame. Returns a flow's outcome, if the frame decides it.
     pub(crate) fn handle(&mut self, frame: &[u8], now: Instant) -> Option<(Flow, Verdict)> {
         let (flow, sign) = read(frame)?;
         let answered = self.asked.get_mut(&flow.back());
@@ -99,7 +99,7 @@ impl Flows {
         self.asked.is_empty()
     }
 
-    /// What has had no answer for too long. To be called a few times a second.
+    /// Returns the flows that timed out. Call it a few times per second.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Vec<Flow> {
         let mut silent = Vec::new();
         self.asked.retain(|flow, (since, told)| {
@@ -136,7 +136,7 @@ fn read(frame: &[u8]) -> Option<(Flow, Sign)> {
         IpAddr::V4(to) => to.is_multicast() || to.is_broadcast() || frame.first()? & 1 == 1,
         IpAddr::V6(to) => to.is_multicast(),
     };
-    // Nobody need answer what all get.
+    // Broadcast and multicast frames need no reply.
     if is_for_many {
         return None;
     }
@@ -176,7 +176,7 @@ fn read(frame: &[u8]) -> Option<(Flow, Sign)> {
     }
 }
 
-/// The number of a ping, in the place of both ports.
+/// The ping's identifier, used as both ports.
 fn echo([high, low, ..]: [u8; 4]) -> (u16, u16) {
     let number = u16::from_be_bytes([high, low]);
     (number, number)
@@ -196,11 +196,11 @@ fn read_arp(arp: &ArpPacketSlice<'_>) -> Option<(Flow, Sign)> {
         from: (from, 0),
         to: (to, 0),
     };
-    // Whoever says his own address asks nothing.
+    // Announcing one's own address is not a request.
     (from != to && !from.is_unspecified()).then_some((flow, sign))
 }
 
-/// The flow of which this is the beginning of a packet that somebody did not take.
+/// The flow of a rejected packet, given the start of that packet.
 fn refused(packet: &[u8]) -> Option<(Flow, Sign)> {
     let ethertype: [u8; 2] = match packet.first()? >> 4 {
         4 => [0x08, 0x00],
@@ -215,7 +215,7 @@ fn refused(packet: &[u8]) -> Option<(Flow, Sign)> {
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this long a flow that is still in use is reported again.
 const FORGOTTEN: Duration = Duration::from_secs(60);
-/// More than one host has in a minute; others are left out.
+/// More flows than a host sees in a minute; any beyond this are ignored.
 const MOST_FLOWS: usize = 65_536;
 
 #[cfg(test)]

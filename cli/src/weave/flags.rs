@@ -1,6 +1,6 @@
-//! Flags of Weave Net that weft has no use for, so that scripts which give them go on.
+//! Weave Net flags that weft does not need, accepted so that existing scripts keep working.
 //!
-//! Each does the same as there, or a note says what is done in its place.
+//! Each behaves as in Weave Net, or a note says what happens instead.
 
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -111,7 +111,7 @@ pub struct ProxyFlags {
 }
 
 impl ProxyFlags {
-    /// The same as words of a command line.
+    /// These flags as command-line arguments.
     pub fn words(&self) -> Vec<OsString> {
         let mut words: Vec<OsString> = Vec::new();
         for (given, flag) in [
@@ -183,7 +183,7 @@ pub struct PartFlags {
 }
 
 impl LaunchFlags {
-    /// What is done in place of what was asked for.
+    /// Notes on what happens instead of what the flags ask for.
     pub fn notes(&self) -> Vec<String> {
         let open = self.proxy_flags.docker_host.iter();
         let open = open.filter(|at| !at.starts_with("unix://") && !at.starts_with('/'));

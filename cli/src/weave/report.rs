@@ -1,6 +1,6 @@
-//! The report in Weave Net's words, for `weave report`.
+//! The report in Weave Net's format, for `weave report`.
 //!
-//! What weft does not have is there with the value that means so: no version check, no tombstones.
+//! Fields for features that weft lacks have neutral values: no version check, no tombstones.
 
 use serde_json::{Value, json};
 use weft_api::Report;
@@ -9,7 +9,7 @@ use weft_api::report::{Connection, Dns, Encryption, Ipam, Peer, Router};
 use crate::status;
 use crate::weave_name::{NAME, VERSION};
 
-/// Where `weft env` leads.
+/// The proxy address that `weft env` sets.
 pub(super) const PROXY: &str = "unix:///run/weft/docker.sock";
 
 /// The whole report.
@@ -22,7 +22,7 @@ pub fn report(report: &Report) -> Value {
         "Proxy": { "Addresses": [PROXY] },
         "Plugin": { "DriverName": NAME },
     });
-    // A part that is switched off is left out there.
+    // Weave Net omits the sections of disabled features.
     if let Some(found) = &report.ipam {
         whole["IPAM"] = ipam(found, &report.router.peers);
     }

@@ -1,4 +1,4 @@
-//! `weave status` in Weave Net's words.
+//! `weave status` in Weave Net's format.
 
 use std::path::Path;
 
@@ -33,7 +33,7 @@ pub fn overview(report: &Report) -> String {
         text.line("Domain", &dns.domain);
         resolver_lines(&mut text, dns);
     }
-    // Processes of their own, of which the router knows nothing.
+    // These are separate processes, which the router knows nothing about.
     let socket = PROXY.trim_start_matches("unix://");
     if Path::new(socket).exists() {
         text.service("proxy");
