@@ -1,7 +1,7 @@
 //! `weft lab exec`: runs a command in a place, with our standard streams and its exit status.
 //!
-//! This process joins the place's namespaces and starts the command, which thus is in its pid
-//! namespace too; then it waits. What it is asked to end by, the command is asked to end by.
+//! This process joins the place's namespaces and starts the command, which is therefore in its pid namespace too. It
+//! then waits, and forwards termination signals to the command.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -38,7 +38,7 @@ pub(crate) struct ExecArgs {
     pub(crate) command: Vec<OsString>,
 }
 
-/// The command did not get as far as being run.
+/// The failure happened before the command could run.
 const FAILED: u8 = 125;
 const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
@@ -60,7 +60,7 @@ fn join(name: &LabName, place: Place) -> Result<()> {
     let pid = lab.holder(place)?;
     let started = process::started(pid);
     let namespaces = NamespacesOf::open(pid)?;
-    // Held open now: if it is still the same process, they were its namespaces.
+    // The namespaces are open now: if the pid is still the same process, they are the right ones.
     anyhow::ensure!(
         started.is_some() && process::started(pid) == started,
         "{place} has just gone"
@@ -103,7 +103,7 @@ fn run_here(words: &[OsString]) -> Result<ExitCode> {
     wait(child, &signals).map(exit_code)
 }
 
-/// The weft program first, then what the caller has.
+/// The search path: weft's directory first, then the caller's.
 fn path(callers: Option<OsString>) -> OsString {
     let mut path = OsString::from(BIN);
     path.push(":");

@@ -1,6 +1,6 @@
-//! An emulated host: process number 1 of its own pid namespace, with its own network, mounts, host
-//! name, `/etc`, `/run` and `/var/lib`. It spawns its containers, and leaves each one's network
-//! namespace under its name in `/run/netns`, where `weft attach netns:c1` looks.
+//! An emulated host: PID 1 of its own pid namespace, with its own network, mounts, host name, `/etc`, `/run` and
+//! `/var/lib`. It spawns its containers, and puts each one's network namespace under its name in `/run/netns`, where
+//! `weft attach netns:c1` looks.
 
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
@@ -17,8 +17,8 @@ use super::mounts;
 use super::spawn_place::Spawned;
 
 const LINK: &str = "eth0";
-/// So many hosts ask for each other's MACs. The kernel has room for 1,024 such answers in all its network
-/// namespaces together; hosts of a larger lab know the others from the start.
+/// Up to this many hosts resolve each other's MACs with ARP. The kernel has room for 1,024 neighbour entries across all
+/// network namespaces, so hosts in a larger lab get static entries.
 const ASKING: u16 = 30;
 
 /// Makes the host and its containers; returns when all of them are ready.
@@ -52,7 +52,7 @@ pub(crate) async fn set_up(number: u16, layout: Layout) -> Result<()> {
     Ok(())
 }
 
-/// The MAC of the host with this address, in a lab where they are known from the start.
+/// The MAC of the host with this address, in a lab with static neighbour entries.
 fn mac(address: Ipv4Addr) -> MacAddr {
     let [a, b, c, d] = address.octets();
     MacAddr::from_bytes([2, 0, a, b, c, d])

@@ -1,4 +1,4 @@
-//! Ctrl-C while a lab is on its way up takes it down.
+//! Takes a lab down if Ctrl-C interrupts its startup.
 
 use std::process::exit;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use weft_net::sandbox::{Caught, Signals};
 use super::say;
 use super::state::{LabDir, Record};
 
-/// Watches for Ctrl-C, SIGTERM and the end of the terminal.
+/// Watches for Ctrl-C, SIGTERM and terminal hangup.
 #[derive(Debug, Clone)]
 pub(crate) struct Interruption(Arc<Mutex<State>>);
 
@@ -20,11 +20,11 @@ struct State {
     lab: Option<(LabDir, Record)>,
 }
 
-/// Ended by Ctrl-C, as a shell counts it.
+/// The shell's exit status for Ctrl-C.
 const INTERRUPTED: i32 = 130;
 
 impl Interruption {
-    /// Begins to watch; from now on an interruption ends this process after the lab.
+    /// Starts watching; from now on an interruption takes the lab down and then exits this process.
     pub(crate) fn watch() -> Result<Self> {
         let signals = Signals::hold().context("cannot hold back signals")?;
         let interruption = Self(Arc::default());
@@ -45,7 +45,7 @@ impl Interruption {
         self.state().lab = Some((dir.clone(), record.clone()));
     }
 
-    /// Stands still if an interruption is at work: what fails then fails because of it.
+    /// Blocks if an interruption is being handled, since any failure is then caused by it.
     pub(crate) fn yield_to(&self) {
         while self.state().happened {
             thread::park();

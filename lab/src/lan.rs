@@ -1,10 +1,9 @@
-//! The virtual LAN: process number 1 of a lab. Its network namespace holds a bridge and a port for
-//! every host; it spawns the hosts.
+//! The virtual LAN: PID 1 of a lab. Its network namespace holds a bridge with a port for every host; it spawns the
+//! hosts.
 //!
-//! It ends when told to, by a kill from outside, or when its parent does: its standard input is a
-//! pipe from the command that brings the lab up, and if that ends before it said `stay`, the lab
-//! ends too. With its process number 1 the kernel ends every process of the lab, and with the
-//! processes all namespaces, links and mounts: nothing can stay behind, whatever crashed.
+//! It exits on request, when killed, or with its parent: its standard input is a pipe from the command that starts the
+//! lab, and if that command exits before it sends `stay`, the lab exits too. When PID 1 exits, the kernel kills every
+//! process of the lab, which removes all namespaces, links and mounts, so no crash can leave anything behind.
 
 use std::io::{self, BufRead};
 use std::process::{Stdio, exit};

@@ -1,8 +1,8 @@
 //! What a lab consists of: its places, their names and their addresses on the virtual LAN.
 //!
-//! All of it follows from two numbers, so that every process of a lab knows the whole without being
-//! told. Hosts are `host1`, `host2`, …; containers are numbered through over all hosts (`c1`, `c2`,
-//! …); the virtual LAN itself is the place `lan`.
+//! Everything derives from two numbers, so every process of a lab can compute the whole layout. Hosts are `host1`,
+//! `host2`, …; containers are numbered consecutively across all hosts (`c1`, `c2`, …); the virtual LAN itself is the
+//! place `lan`.
 
 use std::fmt;
 use std::net::Ipv4Addr;

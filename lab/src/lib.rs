@@ -1,9 +1,9 @@
 //! `weft lab`: a network of many hosts on one machine, to try weft and to test it.
 //!
-//! Every host is a set of Linux namespaces (network, mounts, process numbers, host name), so its
-//! router is a real one that knows nothing of the lab. Hosts hang on a virtual LAN, a bridge in a
-//! network namespace of its own; containers are namespaces within a host. It needs no Docker and no
-//! tool but this program, and no root where the system gives user namespaces to everybody.
+//! Every host is a set of Linux namespaces (network, mount, pid, host name), so its router is a real one that knows
+//! nothing of the lab. Hosts are attached to a virtual LAN, a bridge in its own network namespace; containers are
+//! namespaces within a host. The lab needs neither Docker nor any other tool, and no root if the system allows
+//! unprivileged user namespaces.
 //!
 //! ```text
 //! weft lab run-as lan         process number 1: bridge "lan" with ports host1, host2, …; ends with all
@@ -13,11 +13,11 @@
 //!      +- weft lab run-as c2
 //! ```
 //!
-//! Begin with `layout` (what there is), `spawn_place` (how a place is spawned) and `up` (the steps).
-//! Everything a lab is made of ends with one process, see `lan`; what is on disk is in `state`.
+//! Start with `layout` (the lab's parts), `spawn_place` (how a place is spawned) and `up` (the steps). The whole lab
+//! exits with one process, see `lan`; its files are in `state`.
 //!
-//! Invariant: this crate is entered before any thread or runtime is started, because only a process
-//! of one thread can move into a user namespace.
+//! Invariant: this crate is entered before any thread or runtime is started, because only a single-threaded process can
+//! move into a user namespace.
 
 #![forbid(unsafe_code)]
 
@@ -48,7 +48,7 @@ use clap::Subcommand;
 
 use self::state::LabName;
 
-/// The domain names of containers are in, as routers have it unless told otherwise.
+/// The routers' default domain for container names.
 const DOMAIN: &str = "weft.local";
 const DEFAULT_NAME: &str = "default";
 
@@ -93,8 +93,8 @@ enum LabCommand {
     RunAs(take_place::RunAsArgs),
 }
 
-/// Runs `weft lab` and says how it ended: 0 if well, 1 if not, 3 if the lab to bring up is up
-/// already; `exec` as its command ended.
+/// Runs `weft lab` and returns the exit code: 0 on success, 1 on failure, 3 if the lab is already up; for `exec`, the
+/// command's own.
 pub fn run(args: LabArgs) -> ExitCode {
     let result = match args.command {
         None => trial::try_out(&args.lab.name, &args.options, args.json),

@@ -32,7 +32,7 @@ const AT_ONCE: usize = 4;
 const PING: &str = "weft lab ping --json --count 3 --timeout 1000";
 
 impl Matrix {
-    /// Measures.
+    /// Pings between all pairs of containers.
     ///
     /// # Errors
     /// If the pings cannot be started; a ping that fails is part of the result.

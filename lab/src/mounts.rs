@@ -1,9 +1,9 @@
-//! The directories a place has for itself: `/etc` (names), `/run` (sockets) and `/var/lib` (state).
+//! A place's private directories: `/etc` (names), `/run` (sockets) and `/var/lib` (state).
 //!
-//! They are directories in memory. What the system has in `/etc` and `/var/lib` stays reachable
-//! through links, file by file, so programs find their configuration. It can be neither changed nor
-//! removed from inside; new files are written into memory. This works whatever the system's own files are (a `resolv.conf` that is a link into `/run`, none at all) and without
-//! being root.
+//! They are in memory. The system's files in `/etc` and `/var/lib` stay reachable through one link each, so programs
+//! find their configuration. Those files cannot be changed or removed from inside; new files go to memory. This works
+//! without root, and whatever the system's files look like (such as a `resolv.conf` that links into `/run`, or is
+//! missing).
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -26,7 +26,7 @@ const NO_RESOLVER: &str = "# no name server: hosts of a lab know each other by /
 /// Sets up the mounts of a host, which knows these hosts by name.
 pub(crate) fn host(name: &str, hosts: &[(Ipv4Addr, String)]) -> Result<()> {
     let program = std::env::current_exe().context("cannot tell where the weft program is")?;
-    // Held before anything is mounted over the way to them.
+    // Open these before mounts hide their paths.
     let program = hold(&program)?;
     let etc = hold(Path::new("/etc"))?;
     let state = hold(Path::new("/var/lib"))?;
@@ -37,7 +37,7 @@ pub(crate) fn host(name: &str, hosts: &[(Ipv4Addr, String)]) -> Result<()> {
     let path = Path::new(BIN).join("weft");
     fs::write(&path, "").with_context(|| format!("cannot make {}", path.display()))?;
     program.bind_mount(&path)?;
-    // They are the system's own: whoever empties `/run` in a lab must not empty them.
+    // These are the system's real directories: emptying `/run` in a lab must not empty them.
     etc.bind_mount_read_only(Path::new("/run/lab/etc"))?;
     state.bind_mount_read_only(Path::new("/run/lab/var-lib"))?;
     shadow_system(name, hosts_file(hosts), NO_RESOLVER.to_owned())
@@ -81,8 +81,8 @@ fn shadow(directory: &str, original: &str, own: &[(&str, Option<String>)]) -> Re
     Ok(())
 }
 
-/// What a directory holds besides our own entries, each with what a link in its place points to. A
-/// link is taken as it is, because a relative one means something only where it stands.
+/// A directory's entries other than our own, each with the target of the link that replaces it. Existing links are
+/// copied unchanged, because a relative link only works in its own location.
 fn others(
     directory: &Path,
     original: &Path,
@@ -108,7 +108,7 @@ fn others(
 
 /// Gives a place its own `/etc` and `/var/lib`.
 fn shadow_system(name: &str, hosts: String, resolver: String) -> Result<()> {
-    // Whatever else the system asks for names (mDNS takes .local for itself) is not part of the lab.
+    // Keep the system's other name sources out of the lab (mDNS claims .local).
     let nsswitch = "passwd: files\ngroup: files\nshadow: files\nhosts: files dns\n";
     let files = [
         ("hostname", Some(format!("{name}\n"))),

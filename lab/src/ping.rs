@@ -1,7 +1,7 @@
-//! `weft lab ping`: the round trip to others, by name, for places that have no `ping` of their own.
+//! `weft lab ping`: measures round trips by name, for places that have no `ping` of their own.
 //!
-//! Names go the way every program's names go, through the system's resolver. An echo is sent on a
-//! raw socket (in a lab we are root) and only an answer that brings back the same bytes counts.
+//! Names are resolved by the system's resolver, as for any program. Echoes are sent on a raw socket (in a lab we are
+//! root), and a reply counts only if it returns the same bytes.
 
 use std::io::{self, Read};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -38,12 +38,12 @@ pub(crate) struct PingArgs {
     json: bool,
 }
 
-/// What came of the echoes to one name.
+/// The result of pinging one name.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Answer {
     /// The name as given.
     pub(crate) name: String,
-    /// What it stands for, once known.
+    /// Its address, once resolved.
     pub(crate) address: Option<IpAddr>,
     /// How many echoes were sent.
     pub(crate) sent: u16,
@@ -51,7 +51,7 @@ pub(crate) struct Answer {
     pub(crate) received: u16,
     /// The shortest round trip, in microseconds.
     pub(crate) best_us: Option<u64>,
-    /// Why the last echo that failed did.
+    /// The error of the last failed echo.
     pub(crate) error: Option<String>,
 }
 
@@ -89,7 +89,7 @@ fn describe(answer: &Answer) -> String {
     text
 }
 
-/// Microseconds as milliseconds, with as many digits as say something.
+/// Formats microseconds as milliseconds, with two decimals.
 pub(crate) fn milliseconds(us: u64) -> String {
     format!("{}.{:02}", us / 1000, us % 1000 / 10)
 }
@@ -141,7 +141,7 @@ fn look_up(name: &str, ipv6: bool) -> Result<IpAddr> {
 
 fn echo(address: IpAddr, sequence: u16, args: &PingArgs) -> Result<Duration> {
     let timeout = Duration::from_millis(args.timeout);
-    // Each place has a network of its own, so the low half of our number is ours alone.
+    // Each place has its own network namespace, so the low 16 bits of our pid are unique there.
     let identifier = (process::id() & 0xffff) as u16;
     let payload = pattern(args.size);
     let protocol = match address {
@@ -181,7 +181,7 @@ fn echo(address: IpAddr, sequence: u16, args: &PingArgs) -> Result<Duration> {
 
 const REFUSED: &str = "the network says";
 
-/// How echoes are said in a family of addresses.
+/// The echo parameters of an address family.
 struct Echoes {
     domain: Domain,
     number: Protocol,
@@ -200,7 +200,7 @@ const ICMP: Echoes = Echoes {
     reply: 0,
     with_header: true,
 };
-/// RFC 4443; the kernel makes the checksum anew, since IP's addresses are in it.
+/// RFC 4443; the kernel recomputes the checksum, since it covers the IP addresses.
 const ICMPV6: Echoes = Echoes {
     domain: Domain::IPV6,
     number: Protocol::ICMPV6,
@@ -230,7 +230,7 @@ fn request(protocol: &Echoes, identifier: u16, sequence: u16, payload: &[u8]) ->
     packet
 }
 
-/// The data of an echo reply of ours, in what the socket gives.
+/// The payload of a received packet, if it is the reply to our echo.
 fn reply<'a>(
     protocol: &Echoes,
     packet: &'a [u8],

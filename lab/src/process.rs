@@ -1,8 +1,8 @@
 //! Finding the processes of a lab in `/proc`.
 //!
-//! A lab keeps no table of its processes: they are the descendants of its process number 1, and the
-//! one that holds a place says so in its command line. A process is known by its number *and* its
-//! start, so that a number given out again is never taken for ours.
+//! A lab keeps no process table: its processes are the descendants of its PID 1, and the one that holds a place is
+//! identified by its command line. A process is identified by its pid *and* its start time, so that a reused pid is
+//! never mistaken for ours.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,20 +12,19 @@ use weft_net::process::{pids, stat_field};
 use super::layout::Place;
 use super::spawn_place;
 
-/// When a process started, in clock ticks since boot; none if it is gone, or ended and only waits
-/// for its parent to notice.
+/// When a process started, in clock ticks since boot; none if it is gone or a zombie.
 pub(crate) fn started(pid: u32) -> Option<u64> {
     stat(pid)
         .filter(|stat| !stat.has_ended())
         .map(|stat| stat.started)
 }
 
-/// The process that holds a place, among the descendants of a lab's process number 1.
+/// The process that holds a place, among the descendants of a lab's PID 1.
 pub(crate) fn holder(root: u32, place: Place) -> Option<u32> {
     if place == Place::Lan {
         return Some(root);
     }
-    // Nearest first: what somebody runs inside a place cannot stand before those who hold one.
+    // Nearest first, so that a command run inside a place cannot be found before a holder.
     descendants(root).into_iter().find(|pid| {
         fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| spawn_place::holds(&line, place))
     })
@@ -56,9 +55,8 @@ struct Stat {
 }
 
 impl Stat {
-    /// Whether nothing of the process runs any more. The state is that of its first thread, which may
-    /// end before others: of a process number 1 the last one still waits for the end of its whole pid
-    /// namespace then.
+    /// Whether the process has fully exited. The state is that of its first thread, which may exit before the others:
+    /// in a PID 1, the last thread then still waits for the whole pid namespace to exit.
     fn has_ended(&self) -> bool {
         matches!(self.state, 'Z' | 'X') && self.threads <= 1
     }

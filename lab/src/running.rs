@@ -41,15 +41,15 @@ impl Lab {
         }
     }
 
-    /// What it consists of.
+    /// The lab's layout.
     pub(crate) fn layout(&self) -> Layout {
         self.record.layout
     }
 
-    /// The process number 1 of a place, as seen from outside.
+    /// The pid of a place's PID 1, as seen from outside.
     ///
     /// # Errors
-    /// If there is no such place, or no longer.
+    /// If the place does not exist, or is gone.
     pub(crate) fn holder(&self, place: Place) -> Result<u32> {
         if !self.layout().has(place) {
             bail!(
@@ -75,7 +75,7 @@ impl Lab {
             .context("cannot start the weft program again")
     }
 
-    /// Starts `words` in a place without input, its output to be waited for.
+    /// Starts `words` in a place with no input; the caller waits for the output.
     pub(crate) fn start(&self, place: Place, words: &[&str]) -> Result<Started> {
         Ok(Started {
             place,
@@ -85,10 +85,10 @@ impl Lab {
         })
     }
 
-    /// Runs `words` in a place and gives back what they print.
+    /// Runs `words` in a place and returns the output.
     ///
     /// # Errors
-    /// If they fail, with what they said.
+    /// If the command fails; the error includes its output.
     pub(crate) fn run(&self, place: Place, words: &[&str]) -> Result<String> {
         self.start(place, words)?.finish()
     }
@@ -106,7 +106,7 @@ impl Lab {
     }
 }
 
-/// Something that runs in a place.
+/// A command that is running in a place.
 #[derive(Debug)]
 pub(crate) struct Started {
     place: Place,
@@ -115,14 +115,14 @@ pub(crate) struct Started {
     within: Duration,
 }
 
-/// How long anything the lab runs for its own ends may take.
+/// The timeout for commands that the lab itself runs.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl Started {
-    /// Waits for its end and gives back what it printed.
+    /// Waits for the command to exit, and returns its output.
     ///
     /// # Errors
-    /// If it failed, with what it said.
+    /// If the command fails; the error includes its output.
     pub(crate) fn finish(self) -> Result<String> {
         let (place, words) = (self.place, self.words.clone());
         let (success, printed, said) = self.outcome()?;
@@ -137,10 +137,10 @@ impl Started {
         bail!("`{words}` on {place} failed: {}", said.trim())
     }
 
-    /// Waits for its end: whether it succeeded, what it printed, and what it said to standard error.
+    /// Waits for the command to exit; returns whether it succeeded, its standard output and its standard error.
     ///
     /// # Errors
-    /// If it cannot be waited for, or takes too long and had to be ended.
+    /// If waiting fails, or the command times out and is terminated.
     pub(crate) fn outcome(self) -> Result<(bool, String, String)> {
         let Self {
             place,
@@ -152,7 +152,7 @@ impl Started {
         let pid = child.id();
         let watchdog = thread::spawn(move || {
             let late = waiting.recv_timeout(within) == Err(RecvTimeoutError::Timeout);
-            // What it runs is asked to end too; it is gone already if this fails.
+            // The signal is forwarded to the command; a failure means that it has already exited.
             late && sandbox::send_signal(pid, sandbox::TERMINATE).is_ok()
         });
         let output = child

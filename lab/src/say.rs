@@ -1,12 +1,11 @@
-//! Where the lab's words go: results to standard output, progress to standard error. A reader who
-//! went away is no error.
+//! The lab's output: results to standard output, progress to standard error. A closed pipe is not an error.
 
 use std::io::{self, Write};
 
 /// Prints a result.
 ///
 /// # Errors
-/// If standard output cannot take it for another reason than that nobody reads.
+/// If the write fails for any reason other than a closed pipe.
 pub(crate) fn line(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     match writeln!(out, "{text}").and_then(|()| out.flush()) {
@@ -15,7 +14,7 @@ pub(crate) fn line(text: &str) -> io::Result<()> {
     }
 }
 
-/// Tells what is being done, or what went wrong.
+/// Prints progress or an error.
 pub(crate) fn progress(text: &str) {
     // There is nowhere left to report that this failed.
     let _ = writeln!(io::stderr().lock(), "{text}");

@@ -1,5 +1,4 @@
-//! How a place is spawned: a process that makes new namespaces for itself and starts itself again
-//! inside them, as process number 1.
+//! Spawning a place: a process creates new namespaces and runs itself again inside them, as PID 1.
 //!
 //! ```text
 //! parent                 lab run-as PLACE           lab run-as PLACE --inside
@@ -12,8 +11,8 @@
 //!   | holds its standard input: the lab itself ends when that closes, see `lan`
 //! ```
 //!
-//! The lab spawns hosts, a host spawns containers, all in this way. A child whose parent goes away
-//! before "go" reads the end of its input and ends.
+//! The lab spawns hosts, and hosts spawn containers, the same way. A child whose parent exits before "go" reads the end
+//! of its input and exits.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
@@ -24,13 +23,13 @@ use weft_net::sandbox;
 
 use super::layout::{Layout, Place};
 
-/// The program as it is, even if its file was replaced meanwhile.
+/// The running executable, even if its file has since been replaced.
 pub(crate) const OURSELVES: &str = "/proc/self/exe";
 
-/// A place that was spawned and waits to be told to go on.
+/// A spawned place that is waiting for "go".
 #[derive(Debug)]
 pub(crate) struct Spawned {
-    /// Its process number 1, as we see it.
+    /// The pid of its PID 1, as we see it.
     pub(crate) pid: u32,
     place: Place,
     to: ChildStdin,
@@ -38,7 +37,7 @@ pub(crate) struct Spawned {
 }
 
 impl Spawned {
-    /// Spawns a place; what goes wrong in it later is written to `log`.
+    /// Spawns a place; its later errors are written to `log`.
     pub(crate) fn spawn(place: Place, layout: Layout, log: Stdio) -> Result<Self> {
         let mut child = command(place, layout)
             .stdin(Stdio::piped())
@@ -66,7 +65,7 @@ impl Spawned {
         })
     }
 
-    /// Lets it go on.
+    /// Tells the place to continue.
     ///
     /// # Errors
     /// If it is gone.
@@ -76,10 +75,10 @@ impl Spawned {
             .with_context(|| format!("{} ended too early", self.place))
     }
 
-    /// Waits until it is ready; what it still listens to on its standard input comes back.
+    /// Waits until the place is ready; returns the pipe to its standard input, which it still reads.
     ///
     /// # Errors
-    /// Its own words, if it is not.
+    /// If the place fails to become ready; the error is its own message.
     pub(crate) fn ready(mut self) -> Result<ChildStdin> {
         let said = read_line(&mut self.from)?;
         match said.split_once(' ') {
@@ -108,7 +107,7 @@ pub(super) fn read_line(from: &mut impl BufRead) -> Result<String> {
     Ok(line.trim_end().to_owned())
 }
 
-/// Whether a command line (as `/proc/PID/cmdline` has it) is that of the process number 1 of a place.
+/// Whether a command line (in `/proc/PID/cmdline` format) is that of a place's PID 1.
 pub(crate) fn holds(line: &[u8], place: Place) -> bool {
     let words: Vec<_> = line.split(|byte| *byte == 0).collect();
     let place = place.to_string();

@@ -1,9 +1,8 @@
 //! What a lab leaves on disk while it is up: a directory with its record and its log.
 //!
-//! `/run/weft-lab/NAME` for root, else below `$XDG_RUNTIME_DIR`, else `/tmp/weft-lab-UID/NAME`. The
-//! directory is locked by whoever brings a lab up or takes it down. The record names the lab's
-//! process number 1 with its start and the machine's boot, so that what a crash left behind is told
-//! from a lab that lives.
+//! It is `/run/weft-lab/NAME` for root, else below `$XDG_RUNTIME_DIR`, else `/tmp/weft-lab-UID/NAME`. The command that
+//! brings a lab up or takes it down locks the directory. The record identifies the lab's PID 1 by pid, start time and
+//! boot, to distinguish a running lab from the remains of a crash.
 //!
 //! Invariant: nothing of a lab lives outside its processes and this directory.
 
@@ -22,14 +21,14 @@ use weft_net::sandbox;
 use super::layout::Layout;
 use super::process;
 
-/// Version of the record's format; a record of another version is not ours to judge.
+/// Version of the record's format; records of other versions are not interpreted.
 const FORMAT: u32 = 1;
 const RECORD: &str = "lab.json";
 const LOG: &str = "lab.log";
 /// How long the kernel may take to end all processes of a lab.
 const END_WITHIN: Duration = Duration::from_secs(10);
 
-/// Which lab, where several are up at once.
+/// The name of a lab, which distinguishes labs that are up at the same time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LabName(String);
 
@@ -40,7 +39,7 @@ impl fmt::Display for LabName {
 }
 
 impl LabName {
-    /// Whether it is the one that needs not be given.
+    /// Whether this is the default name.
     pub(crate) fn is_default(&self) -> bool {
         self.0 == super::DEFAULT_NAME
     }
@@ -80,16 +79,16 @@ pub(crate) struct Record {
     format: u32,
     /// The boot it was made in.
     boot: String,
-    /// Its process number 1, as seen from outside.
+    /// The pid of its PID 1, as seen from outside.
     pub(crate) pid: u32,
     /// When that started, in clock ticks since boot.
     started: u64,
-    /// What it consists of.
+    /// The lab's layout.
     pub(crate) layout: Layout,
 }
 
 impl Record {
-    /// The record of a lab whose process number 1 is `pid`; none if that is gone already.
+    /// The record of a lab whose PID 1 is `pid`; none if that process has already exited.
     pub(crate) fn of(pid: u32, layout: Layout) -> Option<Self> {
         let started = process::started(pid)?;
         Some(Self {
@@ -101,7 +100,7 @@ impl Record {
         })
     }
 
-    /// Whether the lab's processes are there.
+    /// Whether the lab's processes are running.
     pub(crate) fn lives(&self) -> bool {
         self.format == FORMAT
             && self.boot == boot()
@@ -111,7 +110,7 @@ impl Record {
     /// Ends all processes of the lab and waits until they are gone.
     ///
     /// # Errors
-    /// If they are not ours to end or stay.
+    /// If we may not kill them, or they do not exit.
     pub(crate) fn end(&self) -> Result<()> {
         if !self.lives() {
             return Ok(());
@@ -145,7 +144,7 @@ pub(crate) struct LabDir {
 }
 
 impl LabDir {
-    /// The directory of the lab of this name, there or not.
+    /// The directory of the lab with this name, whether or not it exists.
     pub(crate) fn of(name: &LabName) -> Self {
         let user = sandbox::user_id();
         let path = base(user, runtime(user)).join(&name.0);
@@ -155,7 +154,7 @@ impl LabDir {
         }
     }
 
-    /// Where the lab's own processes write what goes wrong.
+    /// The error log of the lab's own processes.
     pub(crate) fn log(&self) -> PathBuf {
         self.path.join(LOG)
     }
@@ -182,7 +181,7 @@ impl LabDir {
     /// Makes the directory and locks it.
     ///
     /// # Errors
-    /// Somebody else has; or it is another user's, or cannot be made.
+    /// It is already locked, belongs to another user, or cannot be created.
     pub(crate) fn lock(&self) -> Result<LockedDir> {
         loop {
             self.make()?;
@@ -197,7 +196,7 @@ impl LabDir {
                     return Err(error).with_context(|| cannot("lock", &self.path));
                 }
             }
-            // The one who had it before us may have removed it: then ours is a lock on nothing.
+            // The previous holder may have removed the directory, which would make our lock useless.
             let locked = lock.metadata()?;
             if fs::metadata(&self.path)
                 .is_ok_and(|there| (there.dev(), there.ino()) == (locked.dev(), locked.ino()))
@@ -210,7 +209,7 @@ impl LabDir {
         }
     }
 
-    /// Removes the directory and all in it; for whoever holds its lock.
+    /// Removes the directory and its contents; the caller must hold the lock.
     pub(crate) fn remove(&self) -> Result<()> {
         match fs::remove_dir_all(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -229,7 +228,7 @@ impl LabDir {
                 Ok(()) => fs::set_permissions(path, Permissions::from_mode(0o700))
                     .with_context(|| cannot("restrict", path))?,
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                // Whoever takes another lab down may remove the directory above under our feet.
+                // Taking another lab down may remove the parent directory concurrently.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && path == self.path => {
                     return self.make();
                 }
@@ -241,7 +240,7 @@ impl LabDir {
     }
 }
 
-/// `/tmp` is everybody's, so what is there may be another's trap.
+/// `/tmp` is world-writable, so another user may have planted this path.
 fn check_ours(path: &Path) -> Result<()> {
     let there = fs::symlink_metadata(path).with_context(|| cannot("look at", path))?;
     ensure!(
@@ -256,7 +255,7 @@ fn cannot(action: &str, path: &Path) -> String {
     format!("cannot {action} {}", path.display())
 }
 
-/// The directory the login gave us, if it is there and ours: `su` passes on that of another.
+/// The login's runtime directory, if it exists and we own it: `su` passes on another user's.
 fn runtime(user: u32) -> Option<PathBuf> {
     let path = PathBuf::from(env::var_os("XDG_RUNTIME_DIR")?);
     let ours = fs::metadata(&path).is_ok_and(|there| there.is_dir() && there.uid() == user);
@@ -271,7 +270,7 @@ fn base(user: u32, runtime: Option<PathBuf>) -> PathBuf {
     }
 }
 
-/// The directory of a lab, held by us alone.
+/// The directory of a lab, exclusively locked.
 #[derive(Debug)]
 pub(crate) struct LockedDir {
     pub(crate) dir: LabDir,
@@ -279,9 +278,9 @@ pub(crate) struct LockedDir {
 }
 
 impl LockedDir {
-    /// Keeps the record of a lab that comes up.
+    /// Saves the record of a lab that is starting.
     pub(crate) fn keep(&self, record: &Record) -> Result<()> {
-        // To a new file and then renamed: a reader sees all of it or nothing.
+        // Write a new file and rename it, so that readers never see a partial record.
         let new = self.dir.path.join("lab.json.new");
         let path = self.dir.path.join(RECORD);
         serde_json::to_vec(record)
@@ -297,7 +296,7 @@ impl LockedDir {
         File::create(&path).with_context(|| cannot("make", &path))
     }
 
-    /// Removes the directory and all in it.
+    /// Removes the directory and its contents.
     pub(crate) fn remove(self) -> Result<()> {
         self.dir.remove()
     }

@@ -1,4 +1,4 @@
-//! `weft lab status`: what a lab that is up consists of, and how it is.
+//! `weft lab status`: the layout and state of a running lab.
 
 use anyhow::Result;
 use serde::Serialize;

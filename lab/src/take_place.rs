@@ -20,7 +20,7 @@ pub(crate) struct RunAsArgs {
     layout: Layout,
 }
 
-/// Runs `lab run-as`. Comes back only outside, or if something failed; the parent has been told.
+/// Runs `lab run-as`. Returns only in the outer process, or on an error, which has been sent to the parent.
 pub(crate) fn run_as(args: &RunAsArgs) -> Result<()> {
     let result = if args.inside {
         inside(args)
@@ -74,7 +74,7 @@ fn set_up(place: Place, layout: Layout) -> Result<()> {
     weft_net::mounts::mount_proc()?;
     weft_net::mounts::mount_sys()?;
     sandbox::set_hostname(&place.to_string())?;
-    // For netlink. It starts no thread, which would be in the way of making namespaces.
+    // For netlink. It starts no thread, which would prevent creating namespaces.
     let runtime = weft_net::executor::new().context("cannot start a runtime")?;
     match place {
         Place::Lan => runtime.block_on(lan::set_up(layout)),

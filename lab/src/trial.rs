@@ -45,7 +45,7 @@ struct Host {
     address: Ipv4Addr,
 }
 
-/// The exit status of an `up` that found the lab up, as `weft launch` has it.
+/// The exit status of `up` if the lab is already up; the same as for `weft launch`.
 const ALREADY_UP: u8 = 3;
 
 /// Runs `weft lab up`.
@@ -108,7 +108,7 @@ pub(crate) fn try_out(name: &LabName, options: &UpOptions, json: bool) -> Result
     })
 }
 
-/// Starts the network, and prints how it does.
+/// Starts the network, and prints its status.
 fn demonstrate(rising: &Rising, options: &UpOptions, json: bool) -> Result<Matrix> {
     let (attached, matrix) = rising.weave(&options.launch)?;
     if json {

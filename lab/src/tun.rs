@@ -1,5 +1,5 @@
-//! Whether routers will be able to make their TAP: asked before a lab is built, because without
-//! `/dev/net/tun` none of it would work, and the remedy is outside the lab.
+//! Checks that routers will be able to create their TAP. This runs before a lab is built, because nothing works without
+//! `/dev/net/tun`, and the remedy is outside the lab.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};

@@ -1,8 +1,8 @@
 //! Bringing a lab up, step by step: hosts, routers, connections, containers, and then waiting until
 //! every container reaches every other.
 //!
-//! Until the last step is done the lab ends with this process (see `lan`), and
-//! whoever interrupts it takes the lab down: no half of a lab is left behind.
+//! Until the last step is done, the lab exits with this process (see `lan`), and an interruption takes it down, so no
+//! half-built lab is left behind.
 
 use std::fs;
 use std::io::Write;
@@ -33,7 +33,7 @@ pub(crate) struct UpOptions {
     pub(crate) launch: Vec<String>,
 }
 
-/// A lab on its way up; it ends with this value unless it is let go.
+/// A lab that is starting; dropping this value ends the lab unless it has been let go.
 #[derive(Debug)]
 pub(crate) struct Rising {
     locked: LockedDir,
@@ -50,7 +50,7 @@ pub(crate) struct Attached {
     pub(crate) addresses: Vec<String>,
 }
 
-/// How long routers may take to find each other, and containers to reach each other; and more for each host.
+/// How long routers may take to connect, and containers to reach each other: a base time, plus some per host.
 const SETTLE_WITHIN: Duration = Duration::from_secs(30);
 const SETTLE_EACH: Duration = Duration::from_secs(1);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
@@ -59,7 +59,7 @@ impl Rising {
     /// Makes hosts and containers; none if a lab of this name is up already.
     ///
     /// # Errors
-    /// If the system does not let us; nothing is left then.
+    /// If the system does not permit it; nothing is left behind.
     pub(crate) fn begin(name: &LabName, layout: Layout) -> Result<Option<Self>> {
         let interruption = Interruption::watch()?;
         let locked = LabDir::of(name).lock()?;
@@ -112,7 +112,7 @@ impl Rising {
     }
 
     fn launch(&self, arguments: &[String]) -> Result<()> {
-        // The Docker of whoever runs this is none of the lab's business.
+        // The lab must not touch the user's Docker.
         let mut words = vec!["weft", "launch", "--docker-socket="];
         words.extend(arguments.iter().map(String::as_str));
         let hosts = self.lab.layout().hosts();
@@ -209,7 +209,7 @@ fn settle_within(layout: Layout) -> Duration {
     SETTLE_WITHIN + SETTLE_EACH * layout.hosts.into()
 }
 
-/// Spawns the lab; `known` says which process is to be ended if that fails.
+/// Spawns the lab; `known` records which process to kill if that fails.
 fn spawn(
     locked: &LockedDir,
     layout: Layout,
@@ -225,7 +225,7 @@ fn spawn(
     Ok((record, spawned.ready()?))
 }
 
-/// What the router on a host says of itself.
+/// The status report of a host's router.
 pub(crate) fn report(lab: &Lab, host: Place) -> Result<Report> {
     let text = lab.run(host, &["weft", "report"])?;
     serde_json::from_str(&text).with_context(|| format!("cannot read the report of {host}"))

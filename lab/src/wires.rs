@@ -1,8 +1,8 @@
 //! `weft lab cut` and `weft lab mend`: nothing passes between two hosts on the virtual LAN, both
 //! still reach the others.
 //!
-//! The LAN's firewall holds a set of pairs of ports whose frames it drops. The set is all the state
-//! there is, so what is shown is what is in force.
+//! The LAN's firewall holds a set of port pairs whose frames it drops. That set is the only state, so the cuts shown
+//! are always those in force.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -93,7 +93,7 @@ fn apply(lab: &Lab, script: &str) -> Result<()> {
 fn nft(lab: &Lab, words: &[&str], input: &str) -> Result<String> {
     let mut child = lab.spawn(Place::Lan, words, Stdio::piped())?;
     if let Some(mut to) = child.stdin.take() {
-        // If it ended early it does not read, and what it said says why.
+        // If nft exited early the write fails, and its output explains why.
         let _ = to.write_all(input.as_bytes());
     }
     let output = child.wait_with_output().context("cannot wait for nft")?;
