@@ -1,4 +1,4 @@
-//! From policies and labels to addresses and ports: what each container of this host may take and send.
+//! Compiles policies and labels into addresses and ports: what each local container may receive and send.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,21 +12,21 @@ use crate::selector::{Labels, namespace};
 /// The label that every namespace has, with its name.
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 
-/// Labels of namespaces, by their names. One that is not there has its name alone.
+/// Namespace labels, by namespace name. A namespace that is missing here has only its name label.
 pub type Namespaces = BTreeMap<String, Labels>;
 
 /// One interface of a container, as policies see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Container {
-    /// Its labels; none if they are not known yet. Until then every policy isolates it, and no selector finds it.
+    /// Its labels; none if not known yet. Until then every policy isolates it, and no selector matches it.
     pub labels: Option<Labels>,
     /// The addresses it has.
     pub addresses: Vec<IpAddr>,
-    /// The host's end of the interface, if traffic is to be judged there.
+    /// The host's end of the interface, if traffic is filtered there.
     pub port: Option<String>,
 }
 
-/// What isolated containers may take and send.
+/// What isolated containers may receive and send.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Verdicts {
     pub(crate) grants: Vec<Grant>,
@@ -40,7 +40,7 @@ pub struct Isolation {
     /// The host's end of it.
     pub port: String,
     addresses: Vec<IpAddr>,
-    /// For each direction, the places of what its policies allow in [`Verdicts::grants`]; none where it is open.
+    /// For each direction, the indices of its policies' grants in [`Verdicts::grants`]; none if not isolated.
     pub(crate) allowed: [Option<Vec<usize>>; 2],
 }
 
@@ -52,12 +52,12 @@ pub(crate) struct Grant {
     pub(crate) rules: Vec<Rule>,
 }
 
-/// Traffic with these other ends and ports.
+/// Allows traffic with these peers and ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Rule {
-    /// None for everybody.
+    /// None matches any peer.
     pub(crate) peers: Option<Peers>,
-    /// None for all ports, and for what has none.
+    /// None matches all ports, and protocols without ports.
     pub(crate) ports: Option<Vec<Ports>>,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Peers {
     pub(crate) blocks: Vec<IpBlock>,
 }
 
-/// Consecutive ports of a protocol.
+/// A port range of one protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ports {
     pub(crate) protocol: Protocol,
@@ -75,27 +75,27 @@ pub(crate) struct Ports {
     pub(crate) last: u16,
 }
 
-/// The beginning of a conversation.
+/// The first packet of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Packet {
-    /// Who begins.
+    /// The source address.
     pub from: IpAddr,
-    /// With whom.
+    /// The destination address.
     pub to: IpAddr,
-    /// At which port; none for a ping.
+    /// The destination port; none for a ping.
     pub port: Option<(Protocol, u16)>,
 }
 
-/// Whether a conversation may begin.
+/// Whether a new connection is allowed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// All who have a say allow it.
+    /// Neither end denies it.
     Allowed,
-    /// These do not.
+    /// These ends deny it.
     Denied(Vec<Denied>),
 }
 
-/// An end that does not allow a conversation.
+/// One end that denies a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Denied {
     /// Whether the receiver or the sender is isolated.
@@ -104,7 +104,7 @@ pub struct Denied {
     pub policies: Vec<PolicyId>,
 }
 
-/// Finds out what policies mean for the containers that have a port here.
+/// Compiles policies for the containers that have a port on this host.
 pub fn compile<'a>(
     policies: impl IntoIterator<Item = &'a Policy>,
     containers: &[Container],
@@ -145,7 +145,7 @@ struct Compiler<'a> {
     containers: &'a [Container],
     /// The labels of all namespaces that containers are in.
     namespaces: BTreeMap<&'a str, Labels>,
-    /// What is compiled already, by the place of its policy, its direction and what the ports' names mean.
+    /// Grants already compiled, keyed by policy index, direction and the definitions of named ports.
     known: BTreeMap<(usize, Direction, &'a str), usize>,
     grants: Vec<Grant>,
 }
@@ -179,7 +179,7 @@ impl<'a> Compiler<'a> {
         labels: &'a Labels,
         direction: Direction,
     ) -> usize {
-        // Names of ports are those of whoever listens there: for ingress, of the container itself.
+        // Named ports are defined by the listener: for ingress, by the container itself.
         let names = match direction {
             Direction::Ingress => labels.get(PORTS_LABEL).map_or("", String::as_str),
             Direction::Egress => "",
@@ -206,7 +206,7 @@ impl<'a> Compiler<'a> {
         self.grants.len() - 1
     }
 
-    /// A rule for egress: one for the ports with numbers, and one for each meaning of those with names.
+    /// Compiles an egress rule: one rule for the numeric ports, and one for each definition of the named ports.
     fn egress(&self, policy: &Policy, peers: &[Peer], ports: &[Port]) -> Vec<Rule> {
         let allowed = self.peers(policy, peers);
         let (named, numbered): (Vec<_>, Vec<_>) =
@@ -242,7 +242,7 @@ impl<'a> Compiler<'a> {
         rules
     }
 
-    /// Whom a rule allows; none for everybody.
+    /// The peers that a rule allows; none means any.
     fn peers(&self, policy: &Policy, peers: &[Peer]) -> Option<Peers> {
         if peers.is_empty() {
             return None;
@@ -274,7 +274,7 @@ impl<'a> Compiler<'a> {
     }
 }
 
-/// What a rule's ports mean where these names are given; none if it names no port, and so means all.
+/// Resolves a rule's ports with these name definitions; none if the rule lists no port, which means all ports.
 fn resolve(ports: &[Port], names: &str) -> Option<Vec<Ports>> {
     let number = |port: &Port| match &port.port {
         None => Some((0, u16::MAX)),
@@ -312,7 +312,7 @@ fn of_namespace(name: &str, known: &Namespaces) -> Labels {
 }
 
 impl Verdicts {
-    /// Whether a conversation may begin, as far as the containers are concerned that were compiled.
+    /// Whether a new connection is allowed, considering only the containers that were compiled.
     pub fn judge(&self, packet: &Packet) -> Verdict {
         let denied = |direction: Direction, own: IpAddr, other: IpAddr| {
             let isolated = self.isolated.iter().find(|i| i.addresses.contains(&own))?;

@@ -1,15 +1,15 @@
-//! What `nft` says of conversations that were denied.
+//! Parses the denied flows that `nft` lists.
 
 use weft_api::policy::DeniedFlow;
 
-/// The words with which `nft` lists them, for each family.
+/// The `nft` arguments that list them, for each family.
 pub const LIST: [&[&str]; 2] = [
     &["list", "set", "bridge", "weft_policy", "denied_ip"],
     &["list", "set", "bridge", "weft_policy", "denied_ip6"],
 ];
 
-/// Reads what is listed: `10.0.0.1 . 10.0.0.2 . tcp . 80 counter packets 3 bytes 180 expires 59m58s, …`. What is not
-/// understood is left out.
+/// Parses a listing: `10.0.0.1 . 10.0.0.2 . tcp . 80 counter packets 3 bytes 180 expires 59m58s, …`. Unrecognized
+/// elements are skipped.
 pub fn read(listed: &str) -> Vec<DeniedFlow> {
     let rest = listed.split_once("elements = {");
     let Some((elements, _)) = rest.and_then(|(_, rest)| rest.split_once('}')) else {
@@ -23,7 +23,7 @@ fn element(text: &str) -> Option<DeniedFlow> {
     let mut next = || words.next();
     let (from, to) = (next()?.parse().ok()?, next()?.parse().ok()?);
     let (protocol, port) = (next()?, next()?.parse().ok()?);
-    // A small system has no names for them.
+    // A minimal system has no protocol names.
     let name = match protocol {
         "1" | "58" | "ipv6-icmp" => "icmp",
         "6" => "tcp",

@@ -7,23 +7,23 @@ use thiserror::Error;
 
 use crate::selector::DEFAULT_NAMESPACE;
 
-/// What a policy is called: `NAMESPACE/NAME`. Namespace and name are DNS labels or names, of at most 253 bytes.
+/// A policy's id: `NAMESPACE/NAME`. Both parts are DNS labels or names of at most 253 bytes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PolicyId {
     namespace: String,
     name: String,
 }
 
-/// What cannot be a name.
+/// An invalid name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{0:?} is not a valid name: at most 253 lower-case letters, digits, dots and hyphens")]
 pub struct NameError(String);
 
 impl PolicyId {
-    /// A name of a namespace.
+    /// The id of a policy in a namespace.
     ///
     /// # Errors
-    /// One of both is no name.
+    /// The namespace or the name is invalid.
     pub fn new(namespace: &str, name: &str) -> Result<Self, NameError> {
         match [namespace, name].into_iter().find(|text| !is_name(text)) {
             Some(wrong) => Err(NameError(wrong.to_owned())),
@@ -34,12 +34,12 @@ impl PolicyId {
         }
     }
 
-    /// Whether policies that only try a selector are called so.
+    /// Whether this is the id of a dry-run policy, which only tests a selector.
     pub fn is_trial(&self) -> bool {
         self.name == TRIAL
     }
 
-    /// What a policy of the same namespace is called that only tries a selector.
+    /// The id of a dry-run policy in the same namespace.
     pub(crate) fn trial(&self) -> Self {
         Self {
             namespace: self.namespace.clone(),
@@ -52,13 +52,13 @@ impl PolicyId {
         &self.name
     }
 
-    /// The namespace whose containers it is about.
+    /// The namespace whose containers it applies to.
     pub fn namespace(&self) -> &str {
         &self.namespace
     }
 }
 
-/// `NAMESPACE/NAME`, or a name of the namespace `default`.
+/// Parses `NAMESPACE/NAME`, or a bare name in the namespace `default`.
 impl FromStr for PolicyId {
     type Err = NameError;
 
@@ -82,7 +82,7 @@ fn is_name(text: &str) -> bool {
         && !text.ends_with(['-', '.'])
 }
 
-/// What a policy is called that only tries its selector.
+/// The name of a dry-run policy, which only tests its selector.
 const TRIAL: &str = "dry-run";
-/// Bytes of the longest name.
+/// Maximum length of a name, in bytes.
 const MAX_NAME: usize = 253;

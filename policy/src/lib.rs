@@ -1,4 +1,4 @@
-//! Who may talk to whom: Kubernetes' `NetworkPolicy` (networking.k8s.io/v1) for all containers, whoever runs them.
+//! Kubernetes `NetworkPolicy` (networking.k8s.io/v1) for all containers, whatever engine runs them.
 //!
 //! ```text
 //!   manifest ──▶ SharedSet: what all peers agree on ──┐
@@ -6,9 +6,9 @@
 //!   containers with their labels and addresses ───────┘                   └──────▶ `weft policy test`
 //! ```
 //!
-//! A container that no policy selects takes and sends everything. One that is selected, for ingress or egress, is
-//! isolated in that direction: only what a rule of one of its policies allows gets through. Each host filters at its
-//! own containers' ports, in the kernel, so both the sender's and the receiver's policies have to allow a connection.
+//! A container that no policy selects may receive and send anything. One that is selected for ingress or egress is
+//! isolated in that direction: only traffic allowed by one of its policies passes. Each host filters in the kernel at
+//! its own containers' ports, so both the sender's and the receiver's policies must allow a connection.
 //!
 //! Nothing here does I/O or reads a clock. Start with [`Policy`], then [`compile`].
 #![forbid(unsafe_code)]

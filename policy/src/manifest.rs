@@ -1,7 +1,7 @@
-//! One policy as people write it: a manifest of the kind `NetworkPolicy`.
+//! A policy as users write it: a manifest of kind `NetworkPolicy`.
 //!
-//! A field that is misspelt would leave a door open or shut without a word, so the specification takes no unknown
-//! ones. What Kubernetes keeps beside it, annotations and such, is left out.
+//! A misspelt field would silently allow or block traffic, so unknown fields in the specification are rejected. Other
+//! Kubernetes data, such as annotations, is ignored.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -17,15 +17,15 @@ use crate::selector::{DEFAULT_NAMESPACE, Labels, Selector, namespace};
 /// Who may talk to the containers that are selected, and whom they may talk to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// What it is called.
+    /// Its namespace and name.
     pub id: PolicyId,
     pub(crate) spec: Spec,
 }
 
-/// Why a manifest is not taken.
+/// Why a manifest is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ManifestError {
-    /// It does not have the form of one.
+    /// It is malformed.
     #[error("not a valid NetworkPolicy: {0}")]
     Form(String),
     /// It is of another kind.
@@ -38,10 +38,10 @@ pub enum ManifestError {
         /// Its version.
         version: String,
     },
-    /// No name, or one that cannot be.
+    /// The name is missing or invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// A part of it means nothing.
+    /// Part of it is semantically invalid.
     #[error("{0}")]
     Meaningless(String),
 }
@@ -95,7 +95,7 @@ struct EgressRule {
     ports: Vec<Port>,
 }
 
-/// One other end that a rule allows.
+/// A peer that a rule allows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Peer {
@@ -107,7 +107,7 @@ pub(crate) struct Peer {
     pub(crate) ip_block: Option<IpBlock>,
 }
 
-/// Addresses, wherever they are.
+/// An address range, inside or outside the network.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct IpBlock {
@@ -143,7 +143,7 @@ enum Written {
     Text(String),
 }
 
-/// No name is all digits, so a number in quotes is the number.
+/// A port name is never all digits, so a quoted number is a number.
 impl From<Written> for Number {
     fn from(written: Written) -> Self {
         match written {
@@ -157,7 +157,7 @@ impl From<Written> for Number {
 }
 
 weft_wire::labelled! {
-    /// Which way traffic goes, as the container sees it. People write the label.
+    /// The direction of traffic, as seen by the container. The label is the user-facing spelling.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
     pub enum Direction {
         /// To the container.
@@ -170,7 +170,7 @@ weft_wire::labelled! {
 }
 
 weft_wire::labelled! {
-    /// A protocol with ports. nftables and people write the label.
+    /// A protocol with ports. The label is the spelling for nftables and for users.
     #[derive(
         Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
     )]
@@ -211,7 +211,7 @@ impl FromStr for Protocol {
 }
 
 impl Policy {
-    /// Takes a manifest, read from JSON or YAML.
+    /// Validates a manifest that was read from JSON or YAML.
     ///
     /// # Errors
     /// [`ManifestError`] says what is wrong with it.
@@ -231,8 +231,8 @@ impl Policy {
         Ok(Self { id, spec })
     }
 
-    /// What holds in place of a specification that is not understood, as one of a later release may be: the containers it is
-    /// about are isolated, as far as that can be read, and nothing is allowed.
+    /// The fail-closed substitute for a specification that cannot be parsed, such as one from a later release. It
+    /// isolates the selected containers, as far as they can be determined, and allows nothing.
     pub fn closed(id: PolicyId, spec: &serde_json::Value) -> Self {
         let read = |field: &str| spec.get(field).cloned().unwrap_or_default();
         let selector = serde_json::from_value(read("podSelector"));
@@ -254,11 +254,11 @@ impl Policy {
             },
             spec: self.spec.clone(),
         };
-        // All keys are text, and every value has a form in JSON.
+        // All keys are strings, and every value can be represented in JSON.
         serde_json::to_value(manifest).unwrap_or_default()
     }
 
-    /// The same selector in a policy that isolates nobody, to find out whom it selects.
+    /// A policy with the same selector that isolates nothing, to find out which containers it selects.
     #[must_use]
     pub fn trial(&self) -> Self {
         let spec = Spec::without_rules(self.spec.pod_selector.clone(), Vec::new());
@@ -271,12 +271,12 @@ impl Policy {
         Direction::ALL.iter().any(|way| self.spec.isolates(*way))
     }
 
-    /// Whether it is about a container with these labels.
+    /// Whether it selects a container with these labels.
     pub fn selects(&self, labels: &Labels) -> bool {
         self.id.namespace() == namespace(labels) && self.spec.pod_selector.matches(labels)
     }
 
-    /// The labels of containers that it asks for.
+    /// Collects the container label keys that it refers to.
     pub(crate) fn label_keys<'a>(&'a self, into: &mut BTreeSet<&'a str>) {
         self.spec.pod_selector.keys(into);
         for peer in self.spec.all_rules().flat_map(|(peers, _)| peers) {
@@ -308,7 +308,7 @@ impl Spec {
         }
     }
 
-    /// The other ends and the ports that each rule allows; all of them where there is none.
+    /// The peers and ports that each rule allows; an empty list means all.
     pub(crate) fn rules(&self, direction: Direction) -> Vec<(&[Peer], &[Port])> {
         match direction {
             Direction::Ingress => {
@@ -386,7 +386,7 @@ fn is_port_name(name: &str) -> bool {
         && name.contains(|c: char| c.is_ascii_lowercase())
 }
 
-/// A field without a value is as if it were left out. A label is none: without it a selector would choose more.
+/// Treats null fields as absent, except labels: dropping one would make a selector match more.
 fn without_nulls(value: Value) -> Result<Value, ManifestError> {
     match value {
         Value::Object(fields) => {

@@ -1,8 +1,8 @@
-//! The rules that carry verdicts out, for `nft`.
+//! The `nft` rules that enforce verdicts.
 //!
-//! They are at the bridges, so they hold for frames of this host, of other hosts and of the fast datapath alike, and
-//! know a container by its port, not by an address that it can change. No connection tracking is needed, which not
-//! every kernel has for bridges:
+//! They hook into the bridges, so they apply equally to local, remote and fast-datapath frames, and identify a
+//! container by its port rather than by an address that it could change. They need no connection tracking, which some
+//! kernels lack for bridges:
 //!
 //! ```text
 //!   TCP               only the first segment is judged: without it there is no connection
@@ -24,8 +24,8 @@ use std::net::IpAddr;
 use crate::compile::{Grant, Peers, Ports, Rule, Verdicts};
 use crate::manifest::{Direction, IpBlock};
 
-/// A table in parts, by their levels and names. Each has what makes it and what takes it away, and needs only parts of
-/// lower levels.
+/// The parts of a table, keyed by level and name. Each has the scripts that create and delete it, and depends only on
+/// parts of lower levels.
 pub type Parts = BTreeMap<(u8, String), [String; 2]>;
 
 /// The levels of parts.
@@ -35,9 +35,9 @@ const POLICY: u8 = 2;
 const CONTAINER: u8 = 3;
 const ELEMENT: u8 = 4;
 
-/// The rules for these verdicts; without any, those that all need, so that a host that cannot have them says so before
-/// somebody needs them. Between a container and its host, whose own addresses these are, everything passes.
-/// Names are made with `hasher`, which is to be the same every time.
+/// The rules for these verdicts. The base rules are included even without verdicts, so that a host that cannot load
+/// them reports it early. All traffic passes between a container and its host, whose addresses are `host`. Names are
+/// derived with `hasher`, which must be the same on every call.
 pub fn script(verdicts: &Verdicts, host: &[IpAddr], hasher: &impl BuildHasher) -> Parts {
     let mut script = Script {
         parts: Parts::new(),
@@ -82,7 +82,7 @@ struct Way {
 }
 
 impl Way {
-    /// What lets traffic pass.
+    /// The statement that lets traffic pass.
     fn pass(self) -> String {
         match self.notes {
             true => format!("goto pass_{}", self.direction.label()),
@@ -101,7 +101,7 @@ impl<H: BuildHasher> Script<'_, H> {
         self.parts.insert((level, name.to_owned()), [made, taken]);
     }
 
-    /// An element of a set or map that is always there.
+    /// Adds an element to a permanent set or map.
     fn element(&mut self, set: &str, key: &str, value: &str) {
         let command =
             |word: &str, element: &str| format!("{word} element {TABLE} {set} {{ {element} }}\n");
@@ -110,7 +110,7 @@ impl<H: BuildHasher> Script<'_, H> {
         self.add(ELEMENT, &format!("{set} {element}"), made, taken);
     }
 
-    /// A chain with these rules; its name.
+    /// Adds a chain with these rules; returns its name.
     fn chain(&mut self, level: u8, kind: &str, rules: &[String]) -> String {
         let name = format!("{kind}_{:016x}", self.hasher.hash_one(rules));
         let mut made = format!("add chain {TABLE} {name}\n");
@@ -123,7 +123,7 @@ impl<H: BuildHasher> Script<'_, H> {
         name
     }
 
-    /// What a container may take or send: what these chains of policies allow, or everything.
+    /// The chain for one direction of a container: it passes what these policy chains allow, or everything.
     fn container(&mut self, grants: Option<Vec<String>>, way: Way) -> String {
         let Some(grants) = grants else {
             return self.chain(CONTAINER, "container", &[way.pass()]);
@@ -150,7 +150,7 @@ impl<H: BuildHasher> Script<'_, H> {
         self.chain(POLICY, "policy", &rules)
     }
 
-    /// The ways to ask for those a rule allows; one that asks for nothing if that is everybody.
+    /// The match expressions for a rule's peers; a single empty one if it allows any peer.
     fn peers(&mut self, rule: &Rule, other: &str) -> Vec<String> {
         let Some(Peers { addresses, blocks }) = &rule.peers else {
             return vec![String::new()];
@@ -179,7 +179,7 @@ impl<H: BuildHasher> Script<'_, H> {
 fn block(block: &IpBlock, other: &str) -> String {
     let family = family(block.cidr.addr());
     let mut words = match block.cidr.prefix() {
-        // The tool takes no /0. All it needs to know is the family.
+        // `nft` rejects /0, and matching the family is enough.
         0 => format!("meta protocol {family} "),
         _ => format!("{family} {other} {} ", block.cidr.subnet()),
     };
@@ -189,7 +189,7 @@ fn block(block: &IpBlock, other: &str) -> String {
     words
 }
 
-/// The ways to ask for the ports of a rule; one that asks for nothing if those are all.
+/// The match expressions for a rule's ports; a single empty one if it allows all ports.
 fn ports(rule: &Rule) -> Vec<String> {
     let Some(ports) = &rule.ports else {
         return vec![String::new()];
@@ -206,10 +206,10 @@ const fn family(addr: IpAddr) -> &'static str {
     if addr.is_ipv4() { "ip" } else { "ip6" }
 }
 
-/// The table that all of it is in.
+/// The table that holds all policy rules.
 pub const TABLE: &str = "bridge weft_policy";
 
-/// The words with which `nft` tells whether the rules are there: one that is, as long as there are any.
+/// The `nft` arguments that check whether the rules are loaded, by listing a chain that is always among them.
 pub const LIST_COMMAND: &[&str] = &["list", "chain", "bridge", "weft_policy", "forward_ingress"];
 
 /// The rules that do not depend on policies. Protocols are numbers, since their names need a file that small systems lack.

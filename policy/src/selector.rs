@@ -18,7 +18,7 @@ pub(crate) fn namespace(labels: &Labels) -> &str {
         .map_or(DEFAULT_NAMESPACE, String::as_str)
 }
 
-/// Chooses by labels; one that asks for nothing chooses everything.
+/// A label selector; an empty one matches everything.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(crate) struct Selector {
@@ -46,19 +46,19 @@ enum Operator {
 }
 
 impl Selector {
-    /// Whether all that is asked for holds of these labels.
+    /// Whether these labels meet every requirement.
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
         let has = |(key, value): (&String, &String)| labels.get(key) == Some(value);
         self.match_labels.iter().all(has) && self.match_expressions.iter().all(|r| r.holds(labels))
     }
 
-    /// The keys it asks for.
+    /// Collects the keys that it refers to.
     pub(crate) fn keys<'a>(&'a self, into: &mut BTreeSet<&'a str>) {
         into.extend(self.match_labels.keys().map(String::as_str));
         into.extend(self.match_expressions.iter().map(|r| r.key.as_str()));
     }
 
-    /// What is wrong with it, if something is.
+    /// Why it is invalid, if it is.
     pub(crate) fn fault(&self) -> Option<String> {
         self.match_expressions.iter().find_map(Requirement::fault)
     }
@@ -71,7 +71,7 @@ impl Requirement {
             .map(|value| self.values.contains(value));
         match self.operator {
             Operator::In => is_listed == Some(true),
-            // A container without the label is not among those that have a listed value.
+            // A container without the label satisfies `NotIn`.
             Operator::NotIn => is_listed != Some(true),
             Operator::Exists => is_listed.is_some(),
             Operator::DoesNotExist => is_listed.is_none(),

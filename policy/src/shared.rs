@@ -25,7 +25,7 @@ impl Object for Policy {
     }
 }
 
-/// The labels that matter to policies: what none asks for need not be told to anybody.
+/// The label keys that policies refer to; other labels need not be published.
 pub fn label_keys<'a>(policies: impl Iterator<Item = &'a Policy>) -> BTreeSet<&'a str> {
     let mut keys = BTreeSet::new();
     for policy in policies {
