@@ -15,16 +15,16 @@ use std::time::{Duration, Instant};
 
 use weft_wire::PeerName;
 
-/// A host's place among those that may carry a gateway; the smallest carries it.
+/// A host's rank among the candidates for a gateway; the lowest carries it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank(pub usize, pub PeerName);
 
 /// The state of this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Own {
-    /// Its place.
+    /// Its rank.
     pub rank: Rank,
-    /// Its way out is up.
+    /// Its uplink is up.
     pub can: bool,
     /// It has the gateway's address from an earlier run.
     pub has: bool,
@@ -33,20 +33,20 @@ pub struct Own {
 /// Another host within reach that may carry the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rival {
-    /// Its place.
+    /// Its rank.
     pub rank: Rank,
-    /// It says that it can carry it.
+    /// It reports that it can carry the gateway.
     pub can: bool,
-    /// It says that it would take over now.
+    /// It reports that it is ready to take over.
     pub is_ready: bool,
 }
 
 /// What a host has seen of a gateway's carriers.
 #[derive(Debug, Clone, Default)]
 pub struct Candidacy {
-    /// From when on we are ready; none while we cannot.
+    /// When this host becomes ready; none while it cannot carry the gateway.
     ready_from: Option<Instant>,
-    /// Who was before us last, and until when it is waited for.
+    /// The last host that outranked us, and how long to wait for it.
     before: Option<(Rank, Instant)>,
     carries: bool,
 }

@@ -1,12 +1,12 @@
-//! Ways out of the network, each carried by one host at a time.
+//! Gateways: exits from the network, each carried by one host at a time.
 //!
 //! ```text
 //!   Gateway: what all peers agree on ──┬──▶ Candidacy: does this host carry it? ──▶ rules for the kernel
 //!   what other peers say of theirs ────┘
 //! ```
 //!
-//! There is no vote: of the hosts that may carry a gateway, the first one that can and is within reach does. Each host
-//! decides by itself, so two hosts that cannot see each other may both carry it, each for the containers it reaches.
+//! There is no election: the first candidate that is able and reachable carries the gateway. Each host decides locally,
+//! so two hosts that cannot see each other may both carry it, each for the containers that it reaches.
 //!
 //! Nothing here does I/O or reads a clock. Start with [`Gateway`], then [`Candidacy`].
 #![forbid(unsafe_code)]

@@ -12,34 +12,34 @@ use crate::candidacy::Rank;
 
 /// A gateway that all peers agree on.
 ///
-/// Invariant: all its addresses are of one family, and it leads somewhere.
+/// Invariant: all its addresses are in one family, and it has at least one destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gateway {
     spec: api::Gateway,
     inner: Cidr,
 }
 
-/// Why there can be no such gateway.
+/// Why a gateway is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum GatewayError {
-    /// It cannot be called so.
+    /// The name is invalid.
     #[error(
         "{0:?} is no name of a gateway: take 1 to {MAX_NAME} lower-case letters, digits and hyphens"
     )]
     Name(String),
-    /// It leads nowhere.
+    /// It has no destination subnet.
     #[error("a gateway needs a destination, such as 0.0.0.0/0")]
     Nowhere,
-    /// It would be of two families.
+    /// It mixes address families.
     #[error("{0} and {1} are of two address families: make one gateway for each")]
     Families(IpAddr, IpAddr),
-    /// Its host would have to be guessed.
+    /// Its host cannot be determined.
     #[error("a gateway without an address of its own needs the hosts that may carry it")]
     NoHosts,
     /// It has no address in the network.
     #[error("a gateway needs an address in the network")]
     NoInner,
-    /// It would lead to the containers.
+    /// A destination lies inside the containers' subnet.
     #[error("{0} is in the subnet of the containers, {1}: a gateway leads out of it")]
     Inside(Cidr, Cidr),
 }
@@ -58,7 +58,7 @@ impl Gateway {
         Ok(Self { spec, inner })
     }
 
-    /// All of it.
+    /// The full specification.
     pub fn spec(&self) -> &api::Gateway {
         &self.spec
     }
@@ -68,7 +68,7 @@ impl Gateway {
         self.inner
     }
 
-    /// The place of a host among those that may carry it; none if it may not.
+    /// A host's rank among the candidates; none if it is not one.
     pub fn rank(&self, peer: PeerName, nickname: &str) -> Option<Rank> {
         let hosts = &self.spec.hosts;
         let name = peer.to_string();
@@ -77,7 +77,7 @@ impl Gateway {
         Some(Rank(place, peer))
     }
 
-    /// The address by which a container uses it, if it does.
+    /// The address from which a container uses the gateway, if it does.
     pub fn user(&self, labels: &BTreeMap<String, String>, addresses: &[IpAddr]) -> Option<IpAddr> {
         let has = |(key, value): (&String, &String)| labels.get(key) == Some(value);
         let mut own = addresses.iter().copied();
@@ -96,7 +96,7 @@ impl Object for Gateway {
     }
 
     fn manifest(&self) -> String {
-        // There is nothing in it that JSON cannot hold.
+        // Every field can be represented in JSON.
         serde_json::to_string(&self.spec).unwrap_or_default()
     }
 
@@ -105,7 +105,7 @@ impl Object for Gateway {
     }
 }
 
-/// Checks all that does not hang on the address in the network, which may yet have to be allocated.
+/// Validates everything that does not depend on the inner address, which may not be allocated yet.
 pub fn check(spec: &api::Gateway) -> Result<(), GatewayError> {
     if !is_name(&spec.name) {
         return Err(GatewayError::Name(spec.name.clone()));
@@ -127,7 +127,7 @@ fn is_name(name: &str) -> bool {
     (1..=MAX_NAME).contains(&name.len()) && name.bytes().all(fits)
 }
 
-/// Bytes of the longest name.
+/// Maximum length of a name, in bytes.
 const MAX_NAME: usize = 40;
 
 #[cfg(test)]

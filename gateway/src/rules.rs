@@ -16,7 +16,7 @@ use std::net::IpAddr;
 
 use crate::Gateway;
 
-/// A table in parts, by their levels and names, each with what makes it and what takes it away.
+/// The parts of a table, keyed by level and name, each with the scripts that create and delete it.
 pub type Parts = BTreeMap<(u8, String), [String; 2]>;
 
 /// A gateway that this host carries.
@@ -28,7 +28,7 @@ pub struct Carried {
     pub users: Vec<IpAddr>,
 }
 
-/// The rules for these gateways, whose containers are at this bridge. They are one part, since they change rarely.
+/// The rules for these gateways, whose containers are on this bridge. They form one part, since they rarely change.
 pub fn rules(bridge: &str, carried: &[Carried], is_exposed: bool) -> Parts {
     if carried.is_empty() {
         return Parts::new();
@@ -62,7 +62,7 @@ pub fn rules(bridge: &str, carried: &[Carried], is_exposed: bool) -> Parts {
             ways.push((to.prefix(), way, one.gateway.spec().address));
         }
     }
-    // Of two gateways the one to the smaller subnet counts, as with routes.
+    // As with routes, the gateway with the longest prefix wins.
     ways.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
     for (_, way, address) in &ways {
         let out = format!("iifname \"{bridge}\" oifname != \"{bridge}\" {way}");
@@ -101,9 +101,9 @@ fn family(addr: IpAddr) -> &'static str {
 
 /// The table, with its family.
 pub const TABLE: &str = "inet weft_gateway";
-/// The words with which `nft` prints a part of it.
+/// The `nft` arguments that list a part of the table.
 pub const LIST_COMMAND: &[&str] = &["list", "chain", "inet", "weft_gateway", "leave"];
-/// 100 is where source addresses are translated, also by the rules of an exposed host.
+/// Source NAT runs at priority 100, including the rules of an exposed host.
 const CHAINS: &str = "\
 add table inet weft_gateway
 add chain inet weft_gateway leave { type nat hook postrouting priority 99; policy accept; }
