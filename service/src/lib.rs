@@ -1,4 +1,4 @@
-//! Services: a name and an address that stand for all containers with some labels.
+//! Services: one name and address for all containers with given labels.
 //!
 //! ```text
 //!   Service: what all peers agree on ──┬──▶ rules for the kernel, the same in every container

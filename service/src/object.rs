@@ -1,4 +1,4 @@
-//! What a service is, and which containers are behind it.
+//! The definition of a service, and the selection of its backends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,27 +9,27 @@ use weft_gossip::{Kind, Object};
 
 /// A service that all peers agree on.
 ///
-/// Invariant: it has ports, labels and addresses, of each family at most one.
+/// Invariant: it has ports, labels and addresses, with at most one address per family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
     spec: api::Service,
 }
 
-/// Why there can be no such service.
+/// Why a service is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ServiceError {
-    /// It cannot be called so.
+    /// The name is invalid.
     #[error(
         "{0:?} is no name of a service: take 1 to {MAX_NAME} lower-case letters, digits and hyphens, with no hyphen at either end"
     )]
     Name(String),
-    /// Nobody could connect to it.
+    /// It has no port.
     #[error("a service needs a port, such as 80")]
     NoPort,
-    /// It would be unclear where connections to a port go.
+    /// A port is listed twice, so its target is ambiguous.
     #[error("the port {0} is given twice")]
     PortTwice(String),
-    /// It would stand for every container there is.
+    /// It has no label, so it would select every container.
     #[error("a service needs a label that its containers have, such as app=web")]
     NoLabel,
     /// It has no address in the network.
@@ -53,7 +53,7 @@ impl Service {
         Ok(Self { spec })
     }
 
-    /// All of it.
+    /// The full specification.
     pub fn spec(&self) -> &api::Service {
         &self.spec
     }
@@ -64,7 +64,7 @@ impl Service {
         own.find(|addr| other.spec.addresses.iter().any(|its| its.addr() == *addr))
     }
 
-    /// The addresses by which a container may serve: those in the subnets of the service's own, if it has the labels.
+    /// A container's backend addresses: those in the service's subnets, provided that it has the labels.
     pub fn backends(
         &self,
         labels: &BTreeMap<String, String>,
@@ -90,7 +90,7 @@ impl Object for Service {
     }
 
     fn manifest(&self) -> String {
-        // There is nothing in it that JSON cannot hold.
+        // Every field can be represented in JSON.
         serde_json::to_string(&self.spec).unwrap_or_default()
     }
 
@@ -99,7 +99,7 @@ impl Object for Service {
     }
 }
 
-/// Checks all but the addresses in the network, which may yet have to be allocated.
+/// Validates everything except the addresses, which may not be allocated yet.
 pub fn check(spec: &api::Service) -> Result<(), ServiceError> {
     if !is_name(&spec.name) {
         return Err(ServiceError::Name(spec.name.clone()));
@@ -119,14 +119,14 @@ pub fn check(spec: &api::Service) -> Result<(), ServiceError> {
     Ok(())
 }
 
-/// It is one label of a domain name (RFC 1123 §2.1), and part of the names of rules.
+/// A name is one DNS label (RFC 1123 §2.1), and is also used in rule names.
 fn is_name(name: &str) -> bool {
     let fits = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
     let is_bounded = !name.starts_with('-') && !name.ends_with('-');
     (1..=MAX_NAME).contains(&name.len()) && name.bytes().all(fits) && is_bounded
 }
 
-/// Bytes of the longest name.
+/// Maximum length of a name, in bytes.
 const MAX_NAME: usize = 63;
 
 #[cfg(test)]

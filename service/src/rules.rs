@@ -5,8 +5,8 @@
 //!   any other packet to that address                     is refused at once
 //! ```
 //!
-//! Only what opens a connection passes these rules. The kernel translates what follows, so a connection stays with its
-//! container however the rules change.
+//! Only the first packet of a connection traverses these rules. The kernel translates the rest, so a connection stays
+//! with its backend even if the rules change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -17,7 +17,7 @@ use weft_api::service::{HEALTH_LABEL, HEALTHY, Port, Protocol};
 
 use crate::Service;
 
-/// A table in parts, by their levels and names, each with what makes it and what takes it away.
+/// The parts of a table, keyed by level and name, each with the scripts that create and delete it.
 pub type Parts = BTreeMap<(u8, String), [String; 2]>;
 
 /// A service, and the addresses that connections to it go to.
@@ -25,14 +25,14 @@ pub type Parts = BTreeMap<(u8, String), [String; 2]>;
 pub struct Balanced {
     /// The service.
     pub service: Arc<Service>,
-    /// The addresses of the containers that serve, of either family.
+    /// The addresses of the backends, of either family.
     pub backends: Vec<IpAddr>,
-    /// The addresses of containers that are left out because of their health, which is the value.
+    /// The addresses of containers excluded as unhealthy, each with its health status.
     pub ill: BTreeMap<IpAddr, String>,
 }
 
 impl Balanced {
-    /// A service with those of these containers that serve, each by its labels and addresses.
+    /// Selects a service's backends from these containers, each given by its labels and addresses.
     pub fn new<'a>(
         service: Arc<Service>,
         containers: impl Iterator<Item = (&'a BTreeMap<String, String>, &'a [IpAddr])>,
@@ -53,8 +53,8 @@ impl Balanced {
     }
 }
 
-/// The rules for these services. Of two with one address the first counts: the packet filter would refuse both, and all
-/// others with them. They are one part, since all of it is small.
+/// The rules for these services. If two share an address, the first wins: the packet filter would reject both, and all
+/// others with them. The rules are small, so they form one part.
 pub fn rules(services: &[Balanced]) -> Parts {
     if services.is_empty() {
         return Parts::new();
@@ -85,7 +85,7 @@ pub fn rules(services: &[Balanced]) -> Parts {
             entries.entry(family).or_default().push(entry);
         }
     }
-    // The kernel tracks connections, without which nothing passes such a chain, only where a rule asks for it.
+    // Such a chain needs connection tracking, which the kernel enables only if a rule uses it.
     for (family, entries) in entries {
         let entries = entries.join(", ");
         let _ = writeln!(
@@ -97,8 +97,8 @@ pub fn rules(services: &[Balanced]) -> Parts {
     Parts::from([((0, script.clone()), [script, taken])])
 }
 
-/// The marks of UDP flows, one for each container. Once a mark is no longer given, the kernel has to forget its flows: a client
-/// that always sends from one port would otherwise keep sending to a container that is gone.
+/// The marks of UDP flows, one per backend. When a mark is retired, the kernel must flush its flows: otherwise a client
+/// with a fixed source port would keep sending to a container that is gone.
 pub fn marks(services: &[Balanced]) -> BTreeSet<u32> {
     let is_marked = |port: &Port| port.protocol == Protocol::Udp;
     let marked = services
@@ -109,7 +109,7 @@ pub fn marks(services: &[Balanced]) -> BTreeSet<u32> {
         .collect()
 }
 
-/// The address, or its end; 0 is the mark of all flows that have none.
+/// The last 32 bits of the address; 0 is reserved for unmarked flows.
 fn mark(addr: IpAddr) -> u32 {
     let octets = match addr {
         IpAddr::V4(addr) => addr.octets(),
@@ -121,7 +121,7 @@ fn mark(addr: IpAddr) -> u32 {
     u32::from_be_bytes(octets).max(1)
 }
 
-/// Spreads what comes to a port; without backends there is no such rule.
+/// The rule that balances a port's traffic; empty without backends.
 fn balance(chain: &str, family: &str, port: Port, backends: &[&IpAddr]) -> String {
     if backends.is_empty() {
         return String::new();
@@ -142,7 +142,7 @@ fn balance(chain: &str, family: &str, port: Port, backends: &[&IpAddr]) -> Strin
         let backends: Vec<String> = backends.iter().map(ToString::to_string).collect();
         return format!("{rule} dnat {family} to {}:{target}\n", chosen(&backends));
     }
-    // Of two with one mark only one serves.
+    // If two backends share a mark, only one is used.
     let marked = backends.iter().map(|addr| (mark(**addr), *addr));
     let marked: BTreeMap<u32, &IpAddr> = marked.collect();
     let marks: Vec<String> = marked.keys().map(u32::to_string).collect();
@@ -161,9 +161,9 @@ fn family(addr: IpAddr) -> &'static str {
 
 /// The table, with its family.
 pub const TABLE: &str = "inet weft_service";
-/// The words with which `nft` prints a part of it.
+/// The `nft` arguments that list a part of the table.
 pub const LIST_COMMAND: &[&str] = &["list", "chain", "inet", "weft_service", "connect"];
-/// Before -100, where others translate destinations.
+/// Runs before priority -100, where other rules do destination NAT.
 const CHAINS: &str = "\
 add table inet weft_service
 add chain inet weft_service connect { type nat hook output priority -110; policy accept; }
