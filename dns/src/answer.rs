@@ -1,9 +1,9 @@
-//! Answering one query: what is ours we answer, and only that.
+//! Answers one query, if this resolver is authoritative for it.
 //!
-//! Ours are the names in the domain, the addresses of bare labels, `localhost`, and the reverse names of
-//! addresses that have a name in the table. Nothing of these ever leaves the host, whatever the answer;
-//! everything else is for an upstream server. That is so for what else is asked of a bare label too: it may
-//! be a top-level domain, whose keys and servers others need to know. A reply is never larger than what the client takes.
+//! It is authoritative for names in the domain, the addresses of bare labels, `localhost`, and the reverse names of
+//! addresses in the table. These queries never leave the host, whatever the answer; all others go upstream. That
+//! includes other record types for a bare label: it may be a top-level domain, whose keys and servers others need. A
+//! reply never exceeds the size that the client accepts.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -16,7 +16,7 @@ use rand_core::Rng;
 use crate::query::{Query, QueryError};
 use crate::{Domain, Name, NameTable};
 
-/// What a query came over, which bounds the size of its reply.
+/// The transport of a query, which limits the size of its reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
     /// One datagram: 512 bytes, or what the client's EDNS says up to 1232.
@@ -28,11 +28,11 @@ pub enum Transport {
 /// What answers are made from.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
-    /// Who is called what.
+    /// The name table.
     pub table: &'a NameTable,
-    /// The domain that is ours.
+    /// The local domain.
     pub domain: &'a Domain,
-    /// How long a client may keep an answer, in seconds; it holds for "no such name" too.
+    /// How long a client may cache an answer, in seconds; also applies to NXDOMAIN.
     pub ttl: u32,
 }
 
@@ -41,21 +41,21 @@ pub struct View<'a> {
 pub enum Answer {
     /// Send this back.
     Reply {
-        /// The whole message, without the length that goes before it on a connection.
+        /// The whole message, without the TCP length prefix.
         bytes: Vec<u8>,
-        /// What the reply says, for the counters.
+        /// The kind of reply, for the counters.
         verdict: Verdict,
     },
     /// Ask an upstream server.
     Forward,
-    /// Not a query: say nothing, for a reply might be replied to.
+    /// Not a query: stay silent, since a reply could start a loop.
     Ignore,
 }
 
-/// What a reply says.
+/// The kind of a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// These records.
+    /// Records were found.
     Found,
     /// The name exists, but has no record of that type (NODATA).
     NoData,
@@ -65,11 +65,10 @@ pub enum Verdict {
     Refused,
 }
 
-/// Says what to do with the bytes of a query.
+/// Decides how to handle a raw query.
 ///
-/// Addresses come in an order drawn from `rng`, so that clients that take the first spread. Those that are
-/// known to be in other networks only (`is_elsewhere`), where the client does not reach them, are given if the
-/// name has no others.
+/// Addresses are shuffled with `rng`, to spread the load of clients that use the first one. Addresses known to be only
+/// in other networks (`is_elsewhere`), which the client cannot reach, are returned only if the name has no others.
 pub fn answer(
     query: &[u8],
     transport: Transport,
@@ -127,26 +126,26 @@ pub fn failure(query: &[u8]) -> Option<Vec<u8>> {
     encoded(message, PLAIN_UDP)
 }
 
-/// What the table says to a question.
+/// The result of looking a question up in the table.
 enum Finding {
     Addresses(Vec<IpAddr>),
     Names(Vec<Name>),
-    /// The record that says how the domain is run.
+    /// The domain's SOA record.
     Authority,
-    /// All types were asked for, of a name that has some (RFC 8482 §4.2).
+    /// An ANY query for a name that has records (RFC 8482 §4.2).
     Any,
     NoData,
     NoName,
     Refused(ResponseCode),
 }
 
-/// Whose name a question is about.
+/// Where the queried name belongs.
 enum Place {
     /// The domain itself.
     Apex,
-    /// A name in the domain; none if it breaks the rules for names, so nobody can have it.
+    /// A name in the domain; none if it is invalid and so cannot exist.
     Inside(Option<Name>),
-    /// The reverse name of an address somebody has a name for.
+    /// The reverse name of an address that has a name.
     Reverse(Vec<Name>),
     /// `localhost`, or a name under it (RFC 6761 §6.3).
     Localhost,
@@ -156,7 +155,7 @@ enum Place {
 fn find(query: &Query, view: &View<'_>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Option<Finding> {
     let kind = query.question.query_type();
     if matches!(kind, RecordType::AXFR | RecordType::IXFR) {
-        // Not ours to give, and a transfer from upstream would be more than one reply.
+        // We do not serve zone transfers, and one from upstream would span several replies.
         return Some(Finding::Refused(ResponseCode::Refused));
     }
     let place = place(query.question.name(), kind, view)?;
@@ -218,7 +217,7 @@ fn name_asked(asked: &rr::Name, domain: &Domain) -> Option<Name> {
     Name::new(&text, domain).ok()
 }
 
-/// Without the addresses that the client is known not to reach, unless there are no others.
+/// Drops the addresses that the client is known not to reach, unless there are no others.
 fn nearest(found: Vec<IpAddr>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Vec<IpAddr> {
     if found.len() > MOST_COMPARED {
         return found;
@@ -227,7 +226,7 @@ fn nearest(found: Vec<IpAddr>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Vec<IpA
     if near.is_empty() { far } else { near }
 }
 
-/// What a name with these addresses has of a type.
+/// The records of one type for a name with these addresses.
 fn of_type(kind: RecordType, mut found: Vec<IpAddr>) -> Finding {
     if kind == RecordType::ANY {
         return Finding::Any;
@@ -268,7 +267,7 @@ fn reply(
             Verdict::Found
         }
         Finding::Names(mut found) => {
-            // Always in one order: many clients take the first name for the host's own.
+            // Keep the order stable: many clients treat the first name as the canonical one.
             found.truncate(most_records(limit));
             let names = found.iter().filter_map(Name::wire);
             message.add_answers(names.map(|name| record(RData::PTR(PTR(name)))));
@@ -303,15 +302,15 @@ fn address(addr: IpAddr) -> RData {
     }
 }
 
-/// How many records are worth making: this many do not fit with the header before them, so that what
-/// is left out here shows as a cut all the same.
+/// How many records are worth building. This many cannot fit after the header, so the reply is still marked as
+/// truncated if any are dropped here.
 fn most_records(limit: u16) -> usize {
     usize::from(limit) / SMALLEST_RECORD
 }
 
-/// The record that goes with "no such name", so that clients know how long that holds (RFC 2308 §3). It must
-/// be of a zone that the name is in: where that is not our domain, of the name's parent.
-/// There are no secondary servers, so its other numbers mean nothing.
+/// The SOA record for a negative answer, which tells clients how long to cache it (RFC 2308 §3). Its zone must contain
+/// the name: the local domain, or else the name's parent. There are no secondary servers, so its other fields are
+/// meaningless.
 fn authority(asked: &rr::Name, view: &View<'_>) -> rr::Record {
     let ours = view.domain.wire();
     let zone = match view.domain.holds(asked) {
@@ -336,7 +335,7 @@ fn response(query: &Query, code: ResponseCode) -> Message {
     message
 }
 
-/// A reply that repeats nothing but what the header said.
+/// A reply that echoes only the query's header.
 fn error(metadata: &Metadata, code: ResponseCode) -> Message {
     let mut message = Message::new(metadata.id, MessageType::Response, metadata.op_code);
     message.metadata = Metadata::response_from_request(metadata);
@@ -353,12 +352,12 @@ fn rejection(metadata: &Metadata, code: ResponseCode) -> Answer {
     })
 }
 
-/// The bytes of a message with as many of its answers as fit; TC says that some did not.
+/// Encodes a message with as many answers as fit; sets TC if some do not.
 fn encoded(mut message: Message, limit: u16) -> Option<Vec<u8>> {
     if let Some(bytes) = fitting(&message, limit) {
         return Some(bytes);
     }
-    // Names near the bound of DNS leave no room for it, and clients do without.
+    // Names near the DNS length limit leave no room for the SOA record, and clients do not need it.
     message.authorities.clear();
     let all = std::mem::take(&mut message.answers);
     message.metadata.truncation = !all.is_empty();
@@ -378,7 +377,7 @@ fn encoded(mut message: Message, limit: u16) -> Option<Vec<u8>> {
     best
 }
 
-/// The bytes of a message; none if they are more than `limit`.
+/// Encodes a message; none if it exceeds `limit` bytes.
 fn fitting(message: &Message, limit: u16) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(usize::from(PLAIN_UDP));
     let mut encoder = BinEncoder::new(&mut bytes);
@@ -393,14 +392,14 @@ fn fitting(message: &Message, limit: u16) -> Option<Vec<u8>> {
         None,
         &mut encoder,
     );
-    // The encoder leaves out records that have no room.
+    // The encoder omits records that do not fit.
     let counts = header.ok()?.counts;
     let written = [counts.answers, counts.authorities, counts.additionals].map(usize::from);
     let edns = usize::from(message.edns.is_some());
     (written == [message.answers.len(), message.authorities.len(), edns]).then_some(bytes)
 }
 
-/// Puts the values into a random order, each order as likely as any other.
+/// Shuffles the values uniformly.
 fn shuffle<T>(values: &mut [T], rng: &mut impl Rng) {
     for last in (1..values.len()).rev() {
         let choices = last as u64 + 1;
@@ -410,14 +409,14 @@ fn shuffle<T>(values: &mut [T], rng: &mut impl Rng) {
     }
 }
 
-/// What any client takes over UDP (RFC 1035 §2.3.4).
+/// The UDP size that every client accepts (RFC 1035 §2.3.4).
 const PLAIN_UDP: u16 = 512;
-/// What we send over UDP at most, whatever the client takes: it passes every link without being
-/// fragmented, for IPv6 asks for 1280 bytes of each.
+/// The largest UDP reply, whatever the client accepts. It is never fragmented, since IPv6 requires an MTU of 1280 bytes
+/// on every link.
 const MAX_UDP: u16 = 1232;
-/// The most addresses of a name whose networks are checked. Names with more are rare, and a query must be cheap.
+/// Networks are checked only for names with at most this many addresses. More are rare, and queries must be cheap.
 const MOST_COMPARED: usize = 256;
-/// Bytes of the smallest record in an answer: an IPv4 address whose name was written before.
+/// Size in bytes of the smallest answer record: an IPv4 address with a compressed name.
 const SMALLEST_RECORD: usize = 16;
 
 #[cfg(test)]

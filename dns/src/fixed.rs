@@ -1,6 +1,6 @@
-//! Names that stand for addresses of the whole network, such as those of services, and not for a container.
+//! Names for network-wide addresses, such as those of services, rather than for a container.
 //!
-//! Every peer knows them by itself, so nobody publishes them. A container of the same name is not found by it.
+//! Every peer derives them locally, so they are not published. They shadow a container of the same name.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,12 +1,10 @@
-//! The names of containers: who answers to what, and the reply to one DNS query.
+//! DNS for containers: the name table, and the reply to one query.
 //!
-//! Every peer publishes the names of its own containers and nobody else's. A [`NameTable`] holds what
-//! all peers publish; each record says whose it is, and goes when that peer does.
-//! [`answer`] reads one query and says what to do with it: send this reply, ask an upstream server,
-//! or nothing at all.
+//! Each peer publishes only the names of its own containers. A [`NameTable`] holds the records of all peers; each
+//! record names its origin, and is removed with that peer. [`answer`] parses one query and decides whether to reply,
+//! forward it upstream, or ignore it.
 //!
-//! Nothing here opens a socket or knows the time. Bytes and randomness are arguments; whatever the
-//! bytes are, the outcome is a value, never a panic.
+//! Nothing here opens a socket or reads a clock. Bytes and randomness are arguments, and no input causes a panic.
 //!
 //! Start with [`Domain`] and [`Name`], then [`NameTable`], then [`answer`].
 #![forbid(unsafe_code)]

@@ -1,8 +1,7 @@
-//! The domain that is ours, and the names in it.
+//! The local domain, and the names in it.
 //!
-//! Names compare without regard to case, as DNS wants it, by being lower case from the start. A value
-//! of either type is fully qualified, ends in a dot and fits a DNS message; code that holds one checks
-//! nothing again.
+//! Names are stored in lower case, so they compare case-insensitively, as DNS requires. A value of either type is fully
+//! qualified, ends in a dot and fits in a DNS message, so it never needs to be validated again.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,7 +10,7 @@ use std::sync::Arc;
 use hickory_proto::rr;
 use thiserror::Error;
 
-/// The domain all names of containers are in, such as `weft.local.`; lower case, with the last dot.
+/// The domain of all container names, such as `weft.local.`; lower case, with the trailing dot.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Domain {
     text: Arc<str>,
@@ -19,12 +18,12 @@ pub struct Domain {
 }
 
 impl Domain {
-    /// As text, with the last dot.
+    /// As text, with the trailing dot.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// As it stands in a DNS message.
+    /// In DNS wire format.
     pub(crate) fn wire(&self) -> &rr::Name {
         &self.wire
     }
@@ -47,7 +46,7 @@ impl fmt::Debug for Domain {
     }
 }
 
-/// Text that is no domain for names.
+/// An invalid domain.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{text:?} cannot be the domain of names ({why}); give one such as weft.local")]
 pub struct ParseDomainError {
@@ -58,7 +57,7 @@ pub struct ParseDomainError {
 impl FromStr for Domain {
     type Err = ParseDomainError;
 
-    /// One or more labels with dots between; case and a dot at the end make no difference.
+    /// Parses one or more dot-separated labels, ignoring case and a trailing dot.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let wrong = |why| ParseDomainError {
             text: shown(text),
@@ -75,11 +74,11 @@ impl FromStr for Domain {
     }
 }
 
-/// A name inside the [`Domain`], such as `web.weft.local.`; lower case, with the last dot.
+/// A name inside the [`Domain`], such as `web.weft.local.`; lower case, with the trailing dot.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name {
     text: Arc<str>,
-    /// How many of the last bytes of `text` are the domain.
+    /// The length in bytes of the domain suffix of `text`.
     domain: usize,
 }
 
@@ -117,18 +116,18 @@ impl Name {
         })
     }
 
-    /// As text, with the last dot.
+    /// As text, with the trailing dot.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// As it stands in a DNS message; there always is such a form, for the text was checked.
+    /// In DNS wire format; never none, since the text was validated.
     pub(crate) fn wire(&self) -> Option<rr::Name> {
         rr::Name::from_labels(self.text.split_terminator('.').map(str::as_bytes)).ok()
     }
 
-    /// The names this one is under, as far as they are in the domain: of `a.b.c.weft.local.` these are
-    /// `b.c.weft.local.` and `c.weft.local.`.
+    /// The ancestors of this name inside the domain: for `a.b.c.weft.local.` these are `b.c.weft.local.` and
+    /// `c.weft.local.`.
     pub(crate) fn parents(&self) -> impl Iterator<Item = Self> {
         let rests = self
             .text
@@ -154,7 +153,7 @@ impl fmt::Debug for Name {
     }
 }
 
-/// Text that is no name of a container.
+/// An invalid container name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NameError {
     /// A dotted name that does not end in the domain.
@@ -167,10 +166,10 @@ pub enum NameError {
         /// The domain in use.
         domain: Domain,
     },
-    /// The domain itself, which stands for no container.
+    /// The domain itself, which cannot name a container.
     #[error("{0} is the domain itself: put a name in front of it, such as web.{0}")]
     IsDomain(Domain),
-    /// A label, or the whole, breaks the rules of DNS.
+    /// A label, or the whole name, breaks the rules of DNS.
     #[error("{text:?} is not a name: {why}")]
     Invalid {
         /// What was given.
@@ -186,19 +185,19 @@ pub enum Flaw {
     /// No text, or two dots in a row.
     #[error("there is nothing before a dot")]
     EmptyLabel,
-    /// A label above DNS's bound.
+    /// A label exceeds the DNS length limit.
     #[error("one part of it is longer than {MAX_LABEL} characters")]
     LabelTooLong,
-    /// The whole above DNS's bound.
+    /// The name exceeds the DNS length limit.
     #[error("it is longer than {MAX_TEXT} characters with its domain")]
     NameTooLong,
-    /// A character that resolvers refuse in the names of hosts.
+    /// A character that resolvers reject in host names.
     #[error("{0:?} is not allowed; letters, digits, - and _ are")]
     Character(char),
-    /// Each part above the last costs every peer some memory.
+    /// Too many labels: each extra one costs memory on every peer.
     #[error("it has more than {MAX_DEPTH} parts before the domain")]
     Depth,
-    /// C libraries refuse such names, lest one be taken for an option on a command line.
+    /// C libraries reject such names, which could be mistaken for command-line options.
     #[error("a part of it starts with -")]
     Hyphen,
 }
@@ -239,17 +238,17 @@ fn undotted(text: &str) -> String {
     text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase()
 }
 
-/// What a message quotes of text that was refused; long text says no more than its beginning.
+/// Truncates rejected text for quoting in an error message.
 fn shown(text: &str) -> String {
     text.chars().take(MAX_TEXT).collect()
 }
 
-/// Characters of one label (RFC 1035 §2.3.4).
+/// Maximum length of a label (RFC 1035 §2.3.4).
 const MAX_LABEL: usize = 63;
-/// Characters of a name with its last dot: 255 bytes in a message, which has a length before each
-/// label where the text has a dot behind it, and one more length, 0, at the end (RFC 1035 §2.3.4).
+/// Maximum length of a name with its trailing dot. That is 255 bytes on the wire, where each label has a length byte
+/// instead of a dot, and a zero byte ends the name (RFC 1035 §2.3.4).
 const MAX_TEXT: usize = 254;
-/// Labels of a name before its domain; a service in a namespace of a cluster has three.
+/// Maximum number of labels before the domain; a service in a cluster's namespace has three.
 const MAX_DEPTH: usize = 8;
 
 #[cfg(test)]

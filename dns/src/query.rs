@@ -1,4 +1,4 @@
-//! Reading a query: the header, the one question, and what the client says of itself by EDNS.
+//! Parses a query: the header, the single question, and the client's EDNS parameters.
 //!
 //! ```text
 //!  0                   2        4         6         8         10        12
@@ -7,9 +7,8 @@
 //! +---------+---------+---------+---------+---------+---------+---------+------------------------
 //! ```
 //!
-//! Of the records behind the question only the OPT pseudo-record matters to a server like this one.
-//! The others are stepped over without being understood: what is not read cannot go wrong. So each byte
-//! is looked at once, and the work grows with the length of the message and nothing else.
+//! After the question, only the OPT pseudo-record matters to this server. Other records are skipped without parsing, so
+//! their content cannot cause errors. Each byte is read once, and the work is linear in the message length.
 
 use hickory_proto::op::{self, Edns, Header, MessageType, Metadata, OpCode};
 use hickory_proto::rr::RecordType;
@@ -20,25 +19,25 @@ use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, DecodeError};
 pub(crate) struct Query {
     /// Its id and flags.
     pub(crate) metadata: Metadata,
-    /// What it asks, in the client's spelling.
+    /// The question, in the client's spelling.
     pub(crate) question: op::Query,
-    /// What the client says of itself, if it speaks EDNS.
+    /// The client's EDNS parameters, if any.
     pub(crate) edns: Option<Edns>,
 }
 
-/// Bytes that hold no query that can be answered.
+/// Why a message is not an answerable query.
 #[derive(Debug)]
 pub(crate) enum QueryError {
-    /// Not even a header, or a response: to reply could start an endless exchange.
+    /// Shorter than a header, or a response: replying could start an endless loop.
     NotAQuery,
-    /// A query for some other operation than a look-up.
+    /// An opcode other than a standard query.
     Operation(Metadata),
-    /// The header is there; what follows is not one question and complete records.
+    /// The header is complete, but is not followed by one question and complete records.
     Malformed(Metadata),
 }
 
 impl Query {
-    /// Reads a query. Bytes behind the last record are left alone.
+    /// Parses a query. Bytes after the last record are ignored.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, QueryError> {
         let mut decoder = BinDecoder::new(bytes);
         let Header { metadata, counts } =
@@ -72,7 +71,7 @@ impl Query {
     }
 }
 
-/// Steps over one record; what it says if it is the OPT pseudo-record (RFC 6891 §6.1).
+/// Skips one record; returns its content if it is the OPT pseudo-record (RFC 6891 §6.1).
 fn record(decoder: &mut BinDecoder<'_>) -> Result<Option<Edns>, DecodeError> {
     step_over_name(decoder)?;
     // Each of these values may be anything; the length is checked when the bytes are taken.
@@ -91,8 +90,8 @@ fn record(decoder: &mut BinDecoder<'_>) -> Result<Option<Edns>, DecodeError> {
     Ok(Some(edns))
 }
 
-/// A name ends with an empty label or with the first pointer, which is not followed: what it leads to may
-/// be long, and a thousand records may point there.
+/// A name ends with an empty label or at the first pointer. Pointers are not followed: the target may be long, and a
+/// thousand records may point to it.
 fn step_over_name(decoder: &mut BinDecoder<'_>) -> Result<(), DecodeError> {
     loop {
         let label = decoder.read_u8()?.unverified();
@@ -105,9 +104,9 @@ fn step_over_name(decoder: &mut BinDecoder<'_>) -> Result<(), DecodeError> {
     }
 }
 
-/// The bits of a label's first byte that tell what it is: none for text, both for a pointer (RFC 1035 §4.1.4).
+/// The type bits of a label's first byte: both clear for text, both set for a pointer (RFC 1035 §4.1.4).
 const LABEL_KIND: u8 = 0xc0;
-/// The one flag of EDNS, in the third byte of what is the TTL of other records (RFC 3225 §3).
+/// The only EDNS flag, in the third byte of the TTL field (RFC 3225 §3).
 const DNSSEC_OK: u8 = 0x80;
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
-//! A map that is cheap to copy again and again while it changes.
+//! A map that is cheap to clone repeatedly while it changes.
 //!
-//! The name table changes record by record, and after each change the resolver wants a copy. The map
-//! is cut into parts by a hash of the key. Copies share them, and a change copies one part only.
+//! The name table changes one record at a time, and the resolver needs a copy after each change. The map is sharded by
+//! a hash of the key. Clones share the shards, and a change copies only one.
 //!
-//! Invariant: a key is in the part its hash says, so it is looked for in one part only.
+//! Invariant: a key's hash determines its shard, so a lookup searches only that shard.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -26,8 +26,8 @@ impl<K: Ord + Hash + Clone, V: Default + Clone> Shards<K, V> {
         self.parts.get(place(key))?.get(key)
     }
 
-    /// Changes the value of a key, which is made if it is not there, and kept only if `change` returns
-    /// true, as with `retain`.
+    /// Updates the value of a key, creating it if missing. The entry is kept only if `change` returns true, as with
+    /// `retain`.
     pub(crate) fn change(&mut self, key: &K, change: impl FnOnce(&mut V) -> bool) {
         let Some(part) = self.parts.get_mut(place(key)).map(Arc::make_mut) else {
             return;
@@ -37,13 +37,13 @@ impl<K: Ord + Hash + Clone, V: Default + Clone> Shards<K, V> {
         }
     }
 
-    /// All values, in an order that says nothing.
+    /// All values, in arbitrary order.
     pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
         self.parts.iter().flat_map(|part| part.values())
     }
 }
 
-/// Below [`PARTS`], so there always is such a part.
+/// The shard index of a key; always below [`PARTS`].
 fn place(key: &impl Hash) -> usize {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);

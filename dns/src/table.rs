@@ -1,8 +1,8 @@
-//! The name table: what every peer says its containers are called.
+//! The name table: the container names that every peer publishes.
 //!
-//! A peer can change and remove its own records only, and have so many and no more, so none can change
-//! or crowd out the names of another. The table is made to be cloned after every change: a clone
-//! shares nearly everything with the table it was made from (see [`Shards`]).
+//! A peer can change or remove only its own records, and their number is capped, so no peer can alter or crowd out
+//! another's names. The table is designed to be cloned after every change: a clone shares nearly all data with the
+//! original (see [`Shards`]).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,20 +15,20 @@ use crate::fixed::FixedNames;
 use crate::name::Name;
 use crate::shards::Shards;
 
-/// One address by which one container answers to one name.
+/// Maps one name of one container to one address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Record {
-    /// What it is called.
+    /// The name.
     pub name: Name,
-    /// Whose name it is; the record goes when that container does.
+    /// The container that owns the name; the record is removed with it.
     pub container: String,
     /// The peer that published it.
     pub origin: PeerName,
-    /// What the name stands for.
+    /// The address that the name resolves to.
     pub addr: IpAddr,
 }
 
-/// Which own records are meant: those that match all that is given, so the default means every one.
+/// Selects this peer's records that match every given field; the default matches all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Filter {
     /// Records of this container.
@@ -49,35 +49,35 @@ impl Filter {
     }
 }
 
-/// An own record there is no room for.
+/// Why a local record cannot be added.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum AddError {
-    /// Other peers would not take it either.
+    /// The per-peer limit is reached, so other peers would reject the record too.
     #[error(
         "{name} is not added: this peer has {limit} names already, and no peer may have more; remove some with `weft dns-remove`"
     )]
     TooMany {
         /// The name that was to be added.
         name: Name,
-        /// The most records a peer may have.
+        /// Maximum number of records per peer.
         limit: usize,
     },
 }
 
-/// A published record that is not taken over.
+/// Why a published record is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SetError {
-    /// The bound that keeps one peer from filling everybody's memory.
+    /// The origin has reached the limit that keeps one peer from exhausting the others' memory.
     #[error("{name} of {origin} is ignored: that peer has {limit} names already")]
     TooMany {
         /// The name that was published.
         name: Name,
         /// Who published it.
         origin: PeerName,
-        /// The most records a peer may have.
+        /// Maximum number of records per peer.
         limit: usize,
     },
-    /// Only we ourselves say what our containers are called.
+    /// The record names this peer as its origin, but only this peer may name its containers.
     #[error("{name} is ignored: it was published in our name, but not by us")]
     Ours {
         /// The name that was published.
@@ -85,10 +85,10 @@ pub enum SetError {
     },
 }
 
-/// What all peers say their containers are called.
+/// The container names of all peers.
 ///
-/// Invariant: `names` and `addresses` hold the same records; `counts` says how many each origin has of
-/// them and lists no origin without any.
+/// Invariant: `names` and `addresses` hold the same records; `counts` has the number of records per origin, and omits
+/// origins that have none.
 #[derive(Debug, Clone)]
 pub struct NameTable {
     us: PeerName,
@@ -113,7 +113,7 @@ struct Entry {
 }
 
 impl NameTable {
-    /// The most records of one origin: far more than one host has containers, and a few megabytes.
+    /// Maximum number of records per origin: far more than a host has containers, but only a few megabytes.
     pub const MAX_PER_ORIGIN: usize = 16_384;
 
     /// An empty table of the peer `us`.
@@ -127,12 +127,12 @@ impl NameTable {
         }
     }
 
-    /// Has these names come before all others.
+    /// Sets the fixed names, which take precedence over all others.
     pub fn fix(&mut self, names: Arc<FixedNames>) {
         self.fixed = names;
     }
 
-    /// Adds a record of our own. The record is returned if it is new, to be published.
+    /// Adds a local record. Returns it if it is new, so that it can be published.
     pub fn add_own(
         &mut self,
         name: Name,
@@ -154,13 +154,13 @@ impl NameTable {
         }
     }
 
-    /// Removes our own records that match; returned, to be withdrawn.
+    /// Removes the matching local records, and returns them so that they can be withdrawn.
     pub fn remove_own(&mut self, filter: &Filter) -> Vec<Record> {
         let us = self.us;
         self.remove_all(|record| record.origin == us && filter.matches(record))
     }
 
-    /// Takes over what another peer published; `false` if it was known.
+    /// Stores a record that another peer published; `false` if it was already known.
     pub fn set(&mut self, record: Record) -> Result<bool, SetError> {
         let (name, origin) = (record.name.clone(), record.origin);
         if origin == self.us {
@@ -197,7 +197,7 @@ impl NameTable {
         self.records_where(|_| true).into_iter()
     }
 
-    /// The same number on all peers that know the same records: a sum of their FNV-1a hashes.
+    /// The sum of the records' FNV-1a hashes; equal on all peers that have the same records.
     pub fn checksum(&self) -> u64 {
         self.unordered().map(hash).fold(0, u64::wrapping_add)
     }
@@ -358,7 +358,7 @@ impl Entry {
     }
 }
 
-/// There is no room for a further record of that origin.
+/// The origin has reached its record limit.
 struct Full;
 
 fn search(records: &Records, record: &Record) -> Result<usize, usize> {
