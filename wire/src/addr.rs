@@ -22,7 +22,7 @@ impl Addr {
         self.0
     }
 
-    /// The address as IPv4 has it, if it is one.
+    /// The IPv4 address, if this is one.
     pub const fn to_v4(self) -> Option<Ipv4Addr> {
         Ipv6Addr::from_bits(self.0).to_ipv4_mapped()
     }

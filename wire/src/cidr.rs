@@ -20,7 +20,7 @@ pub struct Cidr {
     prefix: u8,
 }
 
-/// Why a text or numbers are not a subnet.
+/// Why a string, or an address and prefix length, is not a valid subnet.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum CidrError {
     /// Not of the form address, slash, number.
@@ -37,7 +37,7 @@ pub enum CidrError {
         /// The prefix length.
         prefix: u8,
     },
-    /// Bits behind the prefix are set.
+    /// Host bits are set.
     #[error("invalid subnet - bits after network prefix are not all zero: {addr}/{prefix}")]
     HostBits {
         /// The address.
@@ -69,7 +69,7 @@ impl fmt::Display for PrefixFault {
     }
 }
 
-/// Why containers cannot have addresses of a range.
+/// Why a range cannot be used for container addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Unfit {
     /// It has no room for two containers.
@@ -103,7 +103,7 @@ impl Cidr {
     /// A subnet from its first address and prefix length.
     ///
     /// # Errors
-    /// The prefix is not one of [`Self::containing`], or bits behind it are set.
+    /// The prefix is invalid for [`Self::containing`], or host bits are set.
     pub fn new(first: Addr, prefix: u8) -> Result<Self, CidrError> {
         let addr = first;
         let subnet = Self::containing(addr, prefix).ok_or(CidrError::Prefix { addr, prefix })?;

@@ -1,8 +1,8 @@
 //! Reading and writing of fixed-order binary fields, big-endian.
 //!
-//! [`Reader`] and [`Writer`] are all that the formats of this crate, and the messages other crates
-//! send through `Control::Routed`, are built from. A `Reader` never reads past
-//! its end and never allocates more than the bytes it was given.
+//! [`Reader`] and [`Writer`] are the basis of this crate's formats and of the messages that other
+//! crates send through `Control::Routed`. A `Reader` never reads past its end and never allocates
+//! more than the bytes it was given.
 
 use crate::{Malformed, PeerName};
 
@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
         self.rest.len()
     }
 
-    /// Fails if anything is left over behind the structure `what`.
+    /// Fails if anything is left over after the structure `what`.
     pub fn finish(self, what: &'static str) -> Result<(), Malformed> {
         match self.rest.len() {
             0 => Ok(()),
@@ -111,8 +111,8 @@ impl<'a> Reader<'a> {
 
 /// Appends fields to a growing buffer, the mirror of [`Reader`].
 ///
-/// Lengths are the caller's to keep within what the reader accepts; longer ones are cut at the
-/// width of their length field, so that what is written always parses.
+/// The caller must keep lengths within what the reader accepts. Values too long for their length
+/// field are truncated, so the output always parses.
 #[derive(Debug, Default, Clone)]
 pub struct Writer {
     out: Vec<u8>,
@@ -165,14 +165,14 @@ impl Writer {
         self.raw(&name.to_bytes())
     }
 
-    /// Appends bytes behind their 16-bit length.
+    /// Appends bytes with a 16-bit length prefix.
     pub fn bytes16(&mut self, bytes: &[u8]) -> &mut Self {
         let len = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
         self.u16(len)
             .raw(bytes.get(..len.into()).unwrap_or_default())
     }
 
-    /// Appends text behind its 16-bit length, cut at a character boundary if it is too long.
+    /// Appends text with a 16-bit length prefix, truncated at a character boundary if it is too long.
     pub fn text(&mut self, text: &str) -> &mut Self {
         self.bytes16(cut(text, u16::MAX.into()).as_bytes())
     }

@@ -1,8 +1,8 @@
-//! What neighbours say to each other over a control connection (TCP).
+//! The messages that neighbours exchange over a control connection (TCP).
 //!
-//! A connection opens with a clear [`Preamble`] in both directions, so that a peer of another
-//! version or cluster can be refused in words instead of by silence. Then each chunk on the stream is
-//! a 16-bit length and that many bytes:
+//! A connection opens with a cleartext [`Preamble`] in both directions, so that a peer of another
+//! version or cluster can be refused with a reason instead of silently. Then each chunk on the stream
+//! is a 16-bit length and that many bytes:
 //!
 //! ```text
 //!  handshake   | 0 | Noise handshake message ...        |
@@ -153,18 +153,18 @@ impl RefusalReason {
     }
 }
 
-/// A refusal as it is sent: the reason, and words with the values in them.
+/// A refusal on the wire: the reason, and a message with the details.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{text}")]
 pub struct Refusal {
     /// The kind of refusal.
     pub reason: RefusalReason,
-    /// One sentence for people, at most 512 bytes.
+    /// One human-readable sentence, at most 512 bytes.
     pub text: String,
 }
 
 impl Refusal {
-    /// A refusal with its words, cut to what may be sent.
+    /// Creates a refusal, truncating the text to the maximum length.
     pub fn new(reason: RefusalReason, text: impl Into<String>) -> Self {
         let text = cut(&text.into(), MAX_TEXT).to_owned();
         Self { reason, text }
@@ -187,26 +187,26 @@ impl Refusal {
     }
 }
 
-/// Who a peer is and what it can do; the first message each way.
+/// A peer's identity and capabilities; the first message in each direction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
-    /// Its lasting name.
+    /// Its persistent name.
     pub name: PeerName,
-    /// Its name for people.
+    /// Its human-readable name.
     pub nickname: Nickname,
-    /// The number of this run of it.
+    /// The ID of its current run.
     pub uid: PeerUid,
     /// When this run started, Unix seconds; decides between two live clones, nothing else.
     pub started: u64,
     /// The port it listens on, TCP and UDP.
     pub port: u16,
-    /// Whether it takes AES-256-GCM. Newer releases list all their ciphers in the handshake.
+    /// Whether it supports AES-256-GCM. Newer releases list all their ciphers in the handshake.
     pub aes: bool,
     /// Whether it trusts the subnet the connection runs over.
     pub trusts: bool,
     /// MTU of its default network, in bytes.
     pub mtu: u16,
-    /// The address pools it was told of, in CIDR form; those of others that overlap them must be the same.
+    /// Its configured address pools in CIDR form; another peer's pools must be identical where they overlap.
     pub pools: Vec<String>,
     /// The program's version, for people.
     pub version: String,
@@ -262,14 +262,14 @@ impl fmt::Debug for SessionKey {
     }
 }
 
-/// A message of one machine to its like on another peer, passed on by peers in between.
+/// A message from a state machine to its counterpart on another peer, forwarded by intermediate peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Routed {
     /// Who sent it.
     pub source: PeerName,
     /// Whom it is for.
     pub destination: PeerName,
-    /// How many more times it may be passed on.
+    /// The remaining hop count.
     pub hops: u8,
     /// The machine's own message.
     pub body: Vec<u8>,
@@ -282,9 +282,9 @@ pub enum Control {
     Hello(Hello),
     /// The sender ends the connection, and why.
     Refusal(Refusal),
-    /// The sender lives.
+    /// A keepalive.
     Heartbeat,
-    /// Seal what you send me with this from here on.
+    /// The key that the receiver must use from now on when sealing for the sender.
     Key(SessionKey),
     /// Frames may flow as far as the sender is concerned (`true`), or must not any more.
     Ready(bool),
@@ -344,7 +344,7 @@ impl Control {
     /// Reads a message.
     ///
     /// # Errors
-    /// A field is cut short, too long, not text where text is due, or unknown.
+    /// A field is truncated, too long, not valid text, or unknown.
     pub fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes);
         let message = match r.u8("control message kind")? {

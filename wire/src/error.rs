@@ -1,11 +1,11 @@
-//! The one error of parsing: what was being read and how it was wrong.
+//! The parse error: what was being read and what was wrong with it.
 //!
 //! A single closed enum, because callers do the same with each case: count it, drop the bytes and,
-//! on a control connection, say so to the other side.
+//! on a control connection, report it to the other side.
 
 use thiserror::Error;
 
-/// Bytes that are not what their format says they are.
+/// Bytes that do not match their format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Malformed {
     /// The bytes end before `what` does.
@@ -38,7 +38,7 @@ pub enum Malformed {
         /// The field being read.
         what: &'static str,
     },
-    /// Bytes are left over behind a complete structure.
+    /// Trailing bytes follow a complete structure.
     #[error("{what} has {extra} bytes too many")]
     Trailing {
         /// The structure that was complete.

@@ -1,6 +1,6 @@
-//! The fast datapath between two peers: what they say about it, and its probes.
+//! The fast datapath between two peers: its control messages and probes.
 //!
-//! Over the control connection each peer says whether its kernel takes frames by VXLAN
+//! Over the control connection each peer announces whether its kernel accepts VXLAN frames
 //! ([`FastDatapathMessage::Open`]). Whether the path carries them is probed through the VXLAN itself, by frames as
 //! long as the network's MTU allows ([`VxlanProbe`]); each is acknowledged over the control connection.
 //!
@@ -27,17 +27,17 @@ pub const TAG_LEN: usize = 32;
 const MAGIC: [u8; 4] = *b"weft";
 const MAX_TEXT: usize = 512;
 
-/// What a peer says about the fast datapath over a control connection.
+/// A fast datapath message on a control connection.
 #[derive(Clone, PartialEq, Eq)]
 pub enum FastDatapathMessage {
-    /// The sender's kernel takes frames from the receiver's address.
+    /// The sender's kernel accepts frames from the receiver's address.
     Open {
         /// The UDP port its VXLAN listens on.
         port: u16,
         /// The key that authenticates probes to it.
         key: [u8; 32],
     },
-    /// It takes none; the reason, in a sentence for people.
+    /// The sender's kernel accepts no frames; holds a human-readable reason.
     Closed(String),
     /// The probe of this number arrived.
     ProbeAck(u64),
@@ -119,8 +119,8 @@ impl VxlanProbe {
         w.into_bytes()
     }
 
-    /// The frame. One whose length is too small for what must be in it is longer than it says, and no
-    /// receiver takes it.
+    /// Builds the frame. If `len` is too small for the fields, the frame is longer than `len` and
+    /// receivers reject it.
     pub fn emit(self, receiver: PeerName, tag: [u8; TAG_LEN]) -> Vec<u8> {
         let mut w = Writer::new();
         w.peer(receiver).peer(self.sender).u16(PROBE_ETHERTYPE);
@@ -130,10 +130,10 @@ impl VxlanProbe {
         frame
     }
 
-    /// Reads a frame that came: the question and its tag.
+    /// Parses a received frame into the probe and its tag.
     ///
     /// # Errors
-    /// It is no probe, or cut short.
+    /// The frame is not a probe, or is truncated.
     pub fn parse(frame: &[u8]) -> Result<(Self, [u8; TAG_LEN]), Malformed> {
         let mut r = Reader::new(frame);
         let _macs = r.take(ETHERNET_HEADER - 2, "Ethernet header")?;

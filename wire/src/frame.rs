@@ -1,9 +1,9 @@
 //! An Ethernet frame as the router looks at it, and the network it belongs to.
 //!
 //! [`Frame::new_checked`] is called once per frame; after it no accessor can fail. Only the header
-//! is looked at: what a frame carries is the containers' affair. The one exception is ARP, because
-//! the resolver's address exists on every host at once and must not be learned by neighbours
-//! (see [`Frame::arp`]).
+//! is inspected: the payload is left to the containers. The one exception is ARP, because the
+//! resolver's address exists on every host at once and must not be learned by neighbours (see
+//! [`Frame::arp`]).
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -56,7 +56,7 @@ pub struct Frame<'a> {
     bytes: &'a [u8],
 }
 
-/// The two addresses an ARP packet for IPv4 speaks of.
+/// The sender and target addresses of an IPv4 ARP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arp {
     /// Who asks or answers.
@@ -94,8 +94,8 @@ impl<'a> Frame<'a> {
         self.bytes
     }
 
-    /// What the frame carries, and its type, behind whatever tags there are: a host takes a frame with tags for
-    /// VLAN 0, however many, as one without.
+    /// The payload and its type, after any VLAN tags: a host treats a frame with any number of VLAN 0 tags as
+    /// untagged.
     fn packet(&self) -> Option<(EtherType, &'a [u8])> {
         let mut kind = self.header.ether_type();
         let mut rest = self.bytes.get(ETHERNET_HEADER..)?;
@@ -106,7 +106,7 @@ impl<'a> Frame<'a> {
         Some((kind, rest))
     }
 
-    /// The address a frame speaks from: the source of a packet, the sender of an ARP message, the address a
+    /// The sender's IP address: the source of a packet, the sender of an ARP message, the address a
     /// neighbour advertisement is about; `None` for every other frame.
     pub fn sender(&self) -> Option<IpAddr> {
         let (kind, packet) = self.packet()?;
@@ -146,7 +146,7 @@ fn advertised(header: &Ipv6HeaderSlice<'_>, packet: &[u8]) -> Option<Ipv6Addr> {
     is_advertisement.then_some(Ipv6Addr::from(*target))
 }
 
-/// The types of tags, in use and of old.
+/// The ethertypes of VLAN tags, current and legacy.
 const TAGS: [EtherType; 3] = [
     EtherType::VLAN_TAGGED_FRAME,
     EtherType::PROVIDER_BRIDGING,

@@ -1,12 +1,12 @@
-//! What weft puts on the wire, and the small types every other crate speaks in.
+//! The wire formats of weft, and the small types that all other crates share.
 //!
 //! Two kinds of bytes leave a router. A *datagram* (UDP) holds one [`packet`]: a clear header and a
-//! sealed [`message`], which is a frame on its way or a heartbeat. A *control connection* (TCP)
-//! carries [`control`] messages inside Noise: gossip, keys, refusals, and requests that may be
-//! passed on for others. Where both ends trust what is between them, kernels carry frames by VXLAN
+//! sealed [`message`], which is a frame or a heartbeat. A *control connection* (TCP) carries
+//! [`control`] messages inside Noise: gossip, keys, refusals, and requests that may be forwarded
+//! for other peers. Where both ends trust the underlay between them, kernels carry frames by VXLAN
 //! ([`fast_datapath`]).
 //!
-//! Everything here is bytes in, types out and back. Nothing allocates while frames are parsed,
+//! This crate only converts between bytes and types. Nothing allocates while frames are parsed,
 //! nothing panics on any input, and `parse(emit(x)) == x` holds for each format.
 //!
 //! Start with [`packet`], then [`message`], then [`control`].

@@ -1,5 +1,5 @@
-//! The inside of a packet once it is opened: a frame for one peer, a flooded frame, a piece of either, a
-//! heartbeat, a probe.
+//! The contents of an opened packet: a unicast frame, a flooded frame, a fragment of either, a heartbeat
+//! or a probe.
 //!
 //! ```text
 //!  unicast    | 1 | u hops | network (3) | source peer (6) | destination peer (6) | frame ... |
@@ -11,25 +11,25 @@
 //!  loss       | 7 |                                                                          |
 //! ```
 //!
-//! `hops` is how many more times the frame may be passed on; the bit `u` above it says that the frame's
-//! checksum is unfinished. A flooded frame is named by its origin
-//! and number, so that each peer delivers it once and passes it on once, whatever the topology
-//! looks like to whom. Frames are borrowed: parsing copies and allocates nothing.
+//! `hops` is how many more times the frame may be forwarded; the bit `u` above it says that the frame's
+//! checksum is unfinished. A flooded frame is identified by its origin and number, so that each peer
+//! delivers and forwards it once, even if views of the topology differ. Frames are borrowed: parsing
+//! copies and allocates nothing.
 //!
-//! A super-frame is a TCP segment of up to 64 KiB with an unfinished checksum, as a kernel hands it to a network card that
-//! segments it; `size` is the payload of each frame that it stands for. Only peers that say so in the handshake take it.
+//! A super-frame is a TCP segment of up to 64 KiB with an unfinished checksum, as a kernel hands it to a network card
+//! that segments it; `size` is the payload of each frame that it stands for. Peers announce support in the handshake.
 //!
-//! Fragments are one neighbour's affair with the next: the pieces of one number, one after another, are
-//! a unicast or flood message that did not fit the path between the two.
+//! Fragmentation is hop by hop: the fragments with one number, concatenated, form a unicast or flood
+//! message that was too long for the path between two neighbours.
 
 use crate::codec::Reader;
 use crate::packet::OVERHEAD;
 pub use crate::piece::FragmentHeader;
 use crate::{Malformed, Network, PeerName};
 
-/// How often a frame may be passed on before it is dropped; no sane underlay needs more.
+/// The most hops a frame may take before it is dropped; no sane underlay needs more.
 pub const HOP_LIMIT: u8 = 16;
-/// The larger of the two frame headers, what a frame costs inside the seal.
+/// The larger of the two frame headers: the per-frame overhead inside a sealed message.
 pub const MAX_FRAME_HEADER: usize = UNICAST_LEN;
 
 /// Bytes before the frame in a unicast message.
@@ -57,7 +57,7 @@ pub const LOSS_MESSAGE: [u8; 1] = [LOSS];
 const FLAG_REPLY: u8 = 1;
 /// The bit above the hops of a unicast header.
 const UNFINISHED: u8 = 0x80;
-/// The most hops a unicast header can tell.
+/// The most hops a unicast header can encode.
 pub const MAX_HOPS: u8 = 0x7f;
 
 /// One opened message.
@@ -75,18 +75,18 @@ pub enum Message<'a> {
     Fragment(FragmentHeader, &'a [u8]),
     /// Does a datagram as long as this one get through?
     Probe(Probe),
-    /// Packets in pieces that the other side sent did not come whole.
+    /// Some fragmented packets from the other side arrived incomplete.
     Loss,
 }
 
-/// What stands before a frame for one peer.
+/// The header of a unicast frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnicastHeader {
-    /// How many more times it may be passed on, at most [`MAX_HOPS`].
+    /// The remaining hop count, at most [`MAX_HOPS`].
     pub hops: u8,
     /// The checksum of the TCP segment or UDP datagram in the frame holds the sum of the pseudo-header only, as
-    /// between a kernel and a network card. The seal protects the bytes, so nobody on the way need sum
-    /// them up; who injects the frame tells the kernel.
+    /// between a kernel and a network card. The seal protects the bytes, so no hop needs to compute the
+    /// checksum; the peer that injects the frame tells the kernel.
     pub unfinished: bool,
     /// The network the frame belongs to.
     pub network: Network,
@@ -96,10 +96,10 @@ pub struct UnicastHeader {
     pub destination: PeerName,
 }
 
-/// What stands before a flooded frame.
+/// The header of a flooded frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FloodHeader {
-    /// How many more times it may be passed on.
+    /// The remaining hop count.
     pub hops: u8,
     /// The network the frame belongs to.
     pub network: Network,
@@ -109,23 +109,23 @@ pub struct FloodHeader {
     pub number: u32,
 }
 
-/// A question whether the path works, or its answer.
+/// A request that tests whether the path works, or its reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// An answer, carrying the question's stamp.
+    /// Whether this is a reply, which echoes the request's stamp.
     pub reply: bool,
-    /// The asker's own clock in microseconds; means nothing to anybody else.
+    /// The requester's clock in microseconds; opaque to other peers.
     pub stamp: u64,
 }
 
-/// A question whether datagrams of a size get through, which is as long as that, or its short answer.
+/// A path MTU probe, padded to the size under test, or its short reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Probe {
-    /// An answer, carrying the question's size and number.
+    /// Whether this is a reply, which echoes the request's size and number.
     pub reply: bool,
-    /// Length in bytes of the whole datagram that is, or was, the question.
+    /// The length in bytes of the whole request datagram.
     pub size: u16,
-    /// The asker's own; means nothing to anybody else.
+    /// Chosen by the requester; opaque to other peers.
     pub number: u32,
 }
 
@@ -178,7 +178,7 @@ impl FragmentHeader {
 }
 
 impl Probe {
-    /// The message's bytes; in a question, zeroes follow up to its size.
+    /// The message's bytes; a request is then padded with zeroes to its size.
     pub fn emit(self) -> [u8; PROBE_LEN] {
         let mut out = [0; PROBE_LEN];
         out[0] = PROBE;
@@ -188,7 +188,7 @@ impl Probe {
         out
     }
 
-    /// What is to be sent back; nothing to an answer.
+    /// The reply to send; `None` if this is itself a reply.
     pub fn answer(self) -> Option<Self> {
         (!self.reply).then_some(Self {
             reply: true,
@@ -198,7 +198,7 @@ impl Probe {
 }
 
 impl Heartbeat {
-    /// What is to be sent back; nothing to an answer.
+    /// The reply to send; `None` if this is itself a reply.
     pub fn answer(self) -> Option<Self> {
         (!self.reply).then_some(Self {
             reply: true,

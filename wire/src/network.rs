@@ -1,7 +1,7 @@
-//! What a network is called by all peers.
+//! The cluster-wide identifier of a network.
 //!
-//! Hosts make a network without asking each other; that they mean the same one, they know by its key.
-//! The number on the wire ([`Network`](crate::Network)) is made from it.
+//! Hosts create networks independently, and recognise the same network by its key. The number on the
+//! wire ([`Network`](crate::Network)) is derived from the key.
 //!
 //! Invariant: a key has one spelling, so two keys never stand for one network.
 
@@ -13,15 +13,15 @@ use thiserror::Error;
 
 use crate::masked;
 
-/// What a network is called by all peers, printed as `default`, `name:blue`, `subnet:10.50.0.0/16` or
+/// A network's cluster-wide identifier, printed as `default`, `name:blue`, `subnet:10.50.0.0/16` or
 /// `swarm:4xbcd1j2…`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NetworkKey {
     /// The network every container joins unless told otherwise.
     Default,
-    /// Somebody gave it this name.
+    /// Identified by a user-given name.
     Name(Label),
-    /// It is known by its subnet: the first address, and how many bits it shares with the others.
+    /// Identified by its subnet: the first address and the prefix length.
     Subnet(IpAddr, u8),
     /// A Docker swarm made it, under this id.
     Swarm(Label),
@@ -31,19 +31,19 @@ pub enum NetworkKey {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Label(String);
 
-/// Text that is no network's key.
+/// Why a string is not a valid network key.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NetworkKeyError {
     /// Not of one of the four forms.
     #[error("{0:?} is no network: give default, name:NAME, subnet:A.B.C.D/N or swarm:ID")]
     Form(String),
-    /// Not something a network can be called.
+    /// Not a valid network name.
     #[error(
         "{0:?} cannot be the name of a network: use 1 to {max} letters, digits, dots, dashes and underscores",
         max = Label::MAX
     )]
     Label(String),
-    /// Not a subnet as it is written by everybody.
+    /// Not a subnet in canonical form.
     #[error("{0:?} is no subnet: write it as A.B.C.D/N, with no bits set behind the first N")]
     Subnet(String),
 }
@@ -52,12 +52,12 @@ impl NetworkKey {
     /// The network of this name.
     ///
     /// # Errors
-    /// A network cannot be called so.
+    /// The name is invalid.
     pub fn named(name: &str) -> Result<Self, NetworkKeyError> {
         name.parse().map(Self::Name)
     }
 
-    /// As people type it: a key, or just a name.
+    /// Parses user input: a key, or just a name.
     ///
     /// # Errors
     /// It is neither.
@@ -72,7 +72,7 @@ impl NetworkKey {
     /// The network known by this subnet.
     ///
     /// # Errors
-    /// Bits behind the prefix are set, or there are not so many.
+    /// Host bits are set, or the prefix is too long.
     pub fn of_subnet(first: IpAddr, prefix: u8) -> Result<Self, NetworkKeyError> {
         let longest = if first.is_ipv4() { 32 } else { 128 };
         if prefix <= longest && masked(first, prefix) == first {

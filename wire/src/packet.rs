@@ -14,8 +14,8 @@
 //! +---------------------------------------------------------------+
 //! ```
 //!
-//! A packet that is longer than a datagram may be goes in pieces, which are not sealed by themselves. Each has a header
-//! of its own; the packet's own header is not sent, since it follows from that of any piece:
+//! A packet that is longer than a datagram may be is split into pieces, which are not sealed individually. Each has a
+//! header of its own; the packet's own header is not sent, since it follows from that of any piece:
 //!
 //! ```text
 //! +---------------+---------------+---------------+---------------+
@@ -34,9 +34,9 @@
 //! On a lossy path a parity piece follows them, from which any one of them can be rebuilt, as in RFC 5109. It has kind 3
 //! and index 0, and the length of the last piece in the reserved field.
 //!
-//! The packet's header is associated data of the seal, so a changed bit anywhere is found. The
-//! receiver index was chosen by the receiver and told over the control connection; one it does not
-//! know is dropped without an answer, so there is nothing to flood and nothing to amplify.
+//! The packet's header is associated data of the seal, so a changed bit anywhere is detected. The
+//! receiver index was chosen by the receiver and sent over the control connection; a packet with an
+//! unknown index is silently dropped, so there is nothing to flood and nothing to amplify.
 
 use std::fmt;
 
@@ -49,7 +49,7 @@ pub const VERSION: u8 = 1;
 pub const HEADER_LEN: usize = 16;
 /// Bytes of the authentication tag behind the sealed message (AES-GCM and ChaCha20-Poly1305 alike).
 pub const TAG_LEN: usize = 16;
-/// What a datagram costs beyond its message.
+/// The overhead of a datagram on top of its message.
 pub const OVERHEAD: usize = HEADER_LEN + TAG_LEN;
 
 const SEALED: u8 = 1;
@@ -75,7 +75,7 @@ pub struct Counter(pub u64);
 pub struct Header {
     /// The session this packet belongs to, at its receiver.
     pub receiver: ReceiverIndex,
-    /// The sender's count, of which the nonce is made.
+    /// The sender's packet counter, from which the nonce is derived.
     pub counter: Counter,
 }
 

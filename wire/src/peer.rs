@@ -1,4 +1,4 @@
-//! Who a router is: its lasting name, its name for people, and the number of one run of it.
+//! A router's identity: its persistent name, its nickname and the ID of its current run.
 
 use std::fmt;
 use std::str::FromStr;
@@ -57,9 +57,9 @@ pub struct ParsePeerNameError(String);
 impl FromStr for PeerName {
     type Err = ParsePeerNameError;
 
-    /// Six hex groups with colons between; one run of zero groups may be left out as `::`, and a
-    /// group may be one digit, as Weave Net allowed (`::1`). A nickname in brackets behind it, with which
-    /// people are shown peers, is ignored.
+    /// Six hex groups with colons between; one run of zero groups may be left out as `::`, and a group
+    /// may be one digit, as Weave Net allowed (`::1`). A trailing nickname in brackets, as shown to
+    /// users, is ignored.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let wrong = || ParsePeerNameError(text.to_owned());
         let with_nickname = text.strip_suffix(')').and_then(|text| text.split_once('('));
@@ -93,7 +93,7 @@ impl FromStr for PeerName {
     }
 }
 
-/// The number of one run of a router: random at each start, so that a restart and a clone show.
+/// The ID of one run of a router: random at each start, so that restarts and clones can be detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerUid(pub u64);
 
@@ -111,7 +111,7 @@ impl Nickname {
     /// The longest nickname in bytes: what Linux allows a host name (`HOST_NAME_MAX`).
     pub const MAX: usize = 64;
 
-    /// Makes a nickname, leaving out control characters and what is over [`Self::MAX`] bytes.
+    /// Creates a nickname, dropping control characters and truncating to [`Self::MAX`] bytes.
     pub fn new(text: &str) -> Self {
         let mut kept = String::new();
         for c in text.chars().filter(|c| !c.is_control()) {

@@ -1,6 +1,6 @@
-//! Which part of something longer a piece is.
+//! The position of a fragment within a longer message.
 
-/// What stands before a piece of a message.
+/// The header of a message fragment.
 ///
 /// A parsed one fits its piece: `index < count`, `count ≥ 2`, and the piece is `size` bytes long unless it
 /// is the last one, which has at least one byte and at most `size`.
@@ -17,7 +17,7 @@ pub struct FragmentHeader {
 }
 
 impl FragmentHeader {
-    /// Whether a piece of this length can be the one the header speaks of.
+    /// Whether a piece of this length is consistent with the header.
     pub(crate) fn fits(self, len: usize) -> bool {
         let (size, last) = (usize::from(self.size), self.index + 1 == self.count);
         let is_full = len == size && size > 0;

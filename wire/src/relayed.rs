@@ -1,8 +1,8 @@
-//! A control connection between two peers that cannot open one: its bytes, handed on by those in between.
+//! A control connection tunnelled through other peers, for two peers that cannot connect directly.
 //!
-//! What is in [`Part`] is what would go over TCP: the same preambles and the same handshake, so who hands it on
-//! reads nothing and forges nothing. Either end, and anybody in between, may lose some of it; then the next
-//! piece does not open, and the connection ends.
+//! [`Part`] carries the bytes that would go over TCP, with the same preambles and handshake, so a relay can
+//! neither read nor forge them. Either end or any relay may drop a piece; the next piece then fails to decrypt
+//! and the connection ends.
 
 use crate::codec::{Reader, Writer};
 use crate::{Malformed, PeerName};
@@ -17,17 +17,17 @@ pub struct Relayed {
     pub source: PeerName,
     /// The end it is for.
     pub destination: PeerName,
-    /// How many more times it may be passed on.
+    /// The remaining hop count.
     pub hops: u8,
-    /// Which of the two's connections, a random number chosen by the end that dialled.
+    /// Identifies the connection between the two peers; chosen at random by the end that dialled.
     pub stream: u64,
     /// Whether the source is the end that dialled.
     pub by_dialler: bool,
-    /// What it brings.
+    /// The payload.
     pub part: Part,
 }
 
-/// What a piece of a relayed control connection brings.
+/// The payload of one piece of a relayed control connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
     /// The first bytes; only the end that dialled sends that.

@@ -1,13 +1,13 @@
-//! Questions of who has an address, their answers, and announcements: ARP for IPv4 (RFC 826), neighbour
-//! discovery for IPv6 (RFC 4861).
+//! Address resolution requests, replies and announcements: ARP for IPv4 (RFC 826), neighbour discovery
+//! for IPv6 (RFC 4861).
 //!
-//! Only the plain question is read, in the one form in which a host asks all others for an address
-//! it knows nothing of. Whatever is different in any field is no [`Question`] and goes its way as a
-//! frame: announcements (gratuitous ARP, RFC 5227 §3), probes whether an address is free (ARP from
+//! Only the plain request is parsed, which a host sends to all others to resolve an unknown
+//! address. A frame that differs in any field is not a [`Question`] and is forwarded as usual:
+//! announcements (gratuitous ARP, RFC 5227 §3), probes whether an address is free (ARP from
 //! 0.0.0.0, solicitations from ::), probes of one host (unicast), options nobody sends.
 //!
-//! Invariant: what [`Question::answer`] gives is a whole frame whose checksums are right, for the
-//! asker alone.
+//! Invariant: [`Question::answer`] returns a complete frame with correct checksums, addressed to
+//! the requester only.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -20,7 +20,7 @@ use etherparse::{
 use crate::frame::{ETHERNET_HEADER, IPV6_HEADER};
 use crate::{Frame, MacAddr};
 
-/// Somebody asks all others who has an address.
+/// A broadcast or multicast request to resolve an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Question {
     asker: MacAddr,
@@ -63,10 +63,10 @@ impl Question {
         }
     }
 
-    /// The frame by which `owner` would say that it has the address.
+    /// The reply that `owner` would send to claim the address.
     ///
-    /// For IPv6 it says so without overriding what the asker knows, as whoever speaks for another
-    /// should (RFC 4861 §7.2.8): should the owner say something else, that counts.
+    /// For IPv6 the reply does not override the requester's cache, as is proper for a proxy (RFC
+    /// 4861 §7.2.8): a different reply from the owner takes precedence.
     pub fn answer(&self, owner: MacAddr) -> Answer {
         let mut answer = Answer {
             bytes: [0; MAX_ANSWER],
@@ -111,7 +111,7 @@ impl Answer {
     }
 }
 
-/// The frame that tells all neighbours that `owner` has an address now, whatever they know: gratuitous ARP
+/// The frame that announces `owner`'s address to all neighbours, overriding their caches: gratuitous ARP
 /// (RFC 5227 §3), or an unsolicited advertisement (RFC 4861 §7.2.6).
 pub fn announcement(owner: MacAddr, addr: IpAddr) -> Vec<u8> {
     let mac = owner.to_bytes();

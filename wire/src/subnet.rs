@@ -10,13 +10,13 @@ pub fn masked(addr: IpAddr, prefix: u8) -> IpAddr {
     }
 }
 
-/// The same of an IPv4 address.
+/// The same for an IPv4 address.
 pub fn masked_v4(addr: Ipv4Addr, prefix: u8) -> Ipv4Addr {
     let host_bits = u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
     Ipv4Addr::from_bits(addr.to_bits() & !host_bits)
 }
 
-/// The same of an IPv6 address.
+/// The same for an IPv6 address.
 pub fn masked_v6(addr: Ipv6Addr, prefix: u8) -> Ipv6Addr {
     let host_bits = u128::MAX.checked_shr(prefix.into()).unwrap_or(0);
     Ipv6Addr::from_bits(addr.to_bits() & !host_bits)

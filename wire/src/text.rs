@@ -1,7 +1,7 @@
-//! Serde by way of the text that people read and write.
+//! Serde support through a type's human-readable text form.
 
-/// Has serde write these types as they are displayed, and read that back: in JSON a peer's name is a string, and can be a
-/// key. For crates that depend on serde.
+/// Serialises these types as they are displayed, and parses that text back: in JSON a peer's name is a string, and can
+/// be a key. For crates that depend on serde.
 #[macro_export]
 macro_rules! serde_as_text {
     ($($Type:ty),+) => {$(

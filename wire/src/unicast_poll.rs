@@ -1,9 +1,9 @@
 //! Asking one host whether it still has an address: a unicast ARP request (RFC 1122 §2.3.2.1) or neighbour
 //! solicitation (RFC 4861 §7.3).
 //!
-//! The frame can be made as long as the network allows, which shows that such frames get through, too: what follows the
-//! packet is padding to the receiver. It comes from no IPv4 address, as when somebody looks whether one is free (RFC
-//! 5227), or from the link-local address that goes with the asker's MAC, so the asker needs no address of its own.
+//! The frame can be padded to the network's maximum size, which also tests that such frames get through; the receiver
+//! ignores the padding. The source is the unspecified IPv4 address, as in an ARP probe (RFC 5227), or the link-local
+//! address derived from the requester's MAC, so the requester needs no address of its own.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -59,7 +59,7 @@ pub fn poll(asker: MacAddr, owner: MacAddr, addr: IpAddr, len: usize) -> Vec<u8>
     frame
 }
 
-/// Whether a frame says that somebody has this address.
+/// Whether a frame is a reply that claims this address.
 pub fn is_reply(frame: &Frame<'_>, addr: IpAddr) -> bool {
     let packet = frame.bytes().get(ETHERNET_HEADER..).unwrap_or_default();
     match addr {
