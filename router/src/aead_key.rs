@@ -6,7 +6,7 @@ use std::ops::Deref;
 
 use ring::aead::{Algorithm, LessSafeKey, UnboundKey};
 
-/// It stays in one place, so that no copies are left where its owner was.
+/// The key is boxed, so that moving its owner leaves no copies behind.
 pub(crate) struct AeadKey(Box<LessSafeKey>);
 
 impl AeadKey {
@@ -31,10 +31,10 @@ impl fmt::Debug for AeadKey {
 }
 
 impl Drop for AeadKey {
-    /// Another key is written over this: in the same place, and as long, because it is of the same cipher.
+    /// Overwrites the key in place with another key of the same cipher, and so of the same size.
     fn drop(&mut self) {
         *self.0 = schedule(self.0.algorithm(), &[0; 32]);
-        // As if somebody looked at it, so that the compiler leaves the writing in.
+        // Keeps the compiler from optimising the write away.
         black_box(&self.0);
     }
 }

@@ -1,4 +1,4 @@
-//! What a router is told when it starts, parsed into meaning already.
+//! A router's parsed startup configuration.
 
 use std::net::IpAddr;
 
@@ -7,35 +7,35 @@ use weft_wire::{Cidr, Nickname, PeerName, PeerUid};
 
 use crate::{Identity, Psk};
 
-/// What a [`crate::Router`] is told once.
+/// The startup configuration of a [`crate::Router`].
 #[derive(Debug)]
 pub struct Config {
     /// Our static key.
     pub identity: Identity,
     /// Our name; [`Identity::peer_name`] unless the operator chose one.
     pub name: PeerName,
-    /// Our name for people.
+    /// Our human-readable name.
     pub nickname: Nickname,
     /// The number of this run, random.
     pub uid: PeerUid,
     /// When this run started, Unix seconds.
     pub started: u64,
-    /// From the passwords that let a peer in, the one to use first at the front; without any, anybody may come in.
+    /// Keys derived from the accepted passwords, the preferred one first; if empty, any peer may join.
     pub psks: Vec<Psk>,
     /// The cluster's name; peers of another one are refused.
     pub cluster: String,
-    /// The port we listen on, TCP and UDP, and that targets without one are dialled at.
+    /// The port we listen on, TCP and UDP; also the default port of targets.
     pub port: u16,
     /// MTU of the default network, in bytes.
     pub mtu: u16,
     /// Our version, for people.
     pub version: String,
-    /// The address pools we were told of, in CIDR form; a peer with one that overlaps them and is
-    /// another is refused.
+    /// Our configured address pools in CIDR form; a peer with a different but overlapping pool is
+    /// refused.
     pub pools: Vec<String>,
     /// The most connections to have; 0 for no limit.
     pub conn_limit: usize,
-    /// Whether peers heard of by gossip are connected to.
+    /// Whether to connect to peers learned through gossip.
     pub discovery: bool,
     /// Underlay subnets where frames may go in clear.
     pub trusted: Vec<Cidr>,

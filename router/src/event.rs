@@ -1,4 +1,4 @@
-//! What the [`crate::Router`] asks of the node, one thing at a time.
+//! The events that the [`crate::Router`] emits for the node.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -10,7 +10,7 @@ use weft_wire::packet::ReceiverIndex;
 use crate::ConnId;
 use crate::{Datapath, Target};
 
-/// Something for the node to do or to know, from [`crate::Router::poll_event`].
+/// An action or notification for the node, from [`crate::Router::poll_event`].
 ///
 /// Over the life of one connection they come in this order, those in brackets any number of times:
 ///
@@ -28,7 +28,7 @@ pub enum Event {
     /// Resolve the target's name afresh and open a TCP connection to it, at our own port if it
     /// names none. Answered by `handle_dialed` or `handle_dial_failed`.
     Dial {
-        /// The connection to be.
+        /// The ID of the new connection.
         conn: ConnId,
         /// Where to.
         target: Target,
@@ -40,13 +40,13 @@ pub enum Event {
         /// What to write.
         bytes: Vec<u8>,
     },
-    /// End a control connection (or a dial) once what was transmitted is written, and forget it:
-    /// nothing more comes about it, and nothing need be told. Comes after `handle_closed` too.
+    /// Close a control connection (or cancel a dial) once pending bytes are written, and forget it: no further events
+    /// follow, and the router needs no notification. Also emitted after `handle_closed`.
     Close {
         /// The connection.
         conn: ConnId,
     },
-    /// Seal what goes to this peer with this key from here on, instead of the one before.
+    /// Seal traffic to this peer with this key from now on, replacing the previous key.
     InstallSend {
         /// The connection.
         conn: ConnId,
@@ -54,14 +54,14 @@ pub enum Event {
         peer: PeerName,
         /// Key, cipher, and the number the peer knows the session by.
         key: SessionKey,
-        /// Where the peer takes datagrams.
+        /// The peer's UDP address.
         remote: SocketAddr,
-        /// Bytes of the longest datagram that may be sent there; frames that need more go in pieces.
+        /// The maximum datagram size in bytes; longer frames are fragmented.
         limit: u16,
-        /// Whether the peer joins packets that come in pieces.
+        /// Whether the peer reassembles fragmented packets.
         joins: bool,
     },
-    /// Open what comes with this number by this key; the keys before it stay good until
+    /// Open packets with this receiver index using this key; earlier keys stay valid until
     /// [`Event::RetireReceive`].
     InstallReceive {
         /// The connection.
@@ -76,7 +76,7 @@ pub enum Event {
         /// Its number.
         receiver: ReceiverIndex,
     },
-    /// The peer takes datagrams somewhere else from here on.
+    /// The peer's UDP address has changed.
     Remote {
         /// The connection.
         conn: ConnId,
@@ -101,21 +101,21 @@ pub enum Event {
         /// What to send.
         heartbeat: Heartbeat,
     },
-    /// Pad this probe to its size, seal it for the connection's peer and send it. If the kernel says
-    /// that it is too long, that is told by `handle_too_long`.
+    /// Pad this probe to its size, seal it for the connection's peer and send it. If the kernel
+    /// rejects it as too long, call `handle_too_long`.
     SendProbe {
         /// The connection.
         conn: ConnId,
         /// What to send.
         probe: Probe,
     },
-    /// The longest datagram that may be sent to this peer is another one from here on.
+    /// The maximum datagram size for this peer has changed.
     Limit {
         /// The connection.
         conn: ConnId,
         /// The peer at its other end.
         peer: PeerName,
-        /// Its bytes.
+        /// The new size in bytes.
         limit: u16,
     },
     /// Forget all keys of a connection.
@@ -123,7 +123,7 @@ pub enum Event {
         /// The connection.
         conn: ConnId,
     },
-    /// The peer is at the other end and speaks: gossip with it, compare rings. No frames yet.
+    /// The peer is connected: start gossip and compare rings. Frames may not flow yet.
     ///
     /// Comes again with another `conn`, and no `Disconnected` between, when a better connection to
     /// the same run of the peer takes over.
@@ -132,7 +132,7 @@ pub enum Event {
         peer: PeerName,
         /// Its connection.
         conn: ConnId,
-        /// What it says of itself.
+        /// Its `Hello` message.
         hello: Hello,
     },
     /// The peer has no connection with us any more.
@@ -141,7 +141,7 @@ pub enum Event {
         peer: PeerName,
         /// Why, in words.
         why: String,
-        /// Why, if one of the two said so.
+        /// The refusal reason, if either end gave one.
         reason: Option<RefusalReason>,
     },
     /// Both ends are ready: frames may flow to and from this neighbour.
@@ -149,7 +149,7 @@ pub enum Event {
         /// Who.
         peer: PeerName,
     },
-    /// A machine's message from its like on another peer, sent there by [`crate::Router::send`].
+    /// A message from a state machine on another peer, sent with [`crate::Router::send`].
     Message {
         /// Who sent it; a peer in between could have lied about that.
         from: PeerName,
@@ -189,12 +189,12 @@ pub enum Event {
     },
 }
 
-/// What the node is to do for the fast datapath to a peer.
+/// A fast datapath action for the node, concerning one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FastDatapathEvent {
-    /// Admit frames of its kernel from this address, before the next event is carried out.
+    /// Admit frames from the peer's kernel at this address, before handling the next event.
     Admit(Ipv4Addr),
-    /// Admit them no more.
+    /// Stop admitting the peer's frames.
     Revoke,
     /// Send this frame, addressed to the peer's bridge, to the VXLAN there.
     Probe {
@@ -205,12 +205,12 @@ pub enum FastDatapathEvent {
         /// The whole frame.
         frame: Vec<u8>,
     },
-    /// Frames to it go by this datapath from here on. The first time, and after the peer was held, that may be
-    /// the one already in use.
+    /// Send the peer's frames by this datapath from now on. The first time, and after the peer was held, that
+    /// may be the one already in use.
     Use {
         /// The datapath.
         datapath: Datapath,
-        /// Why not the kernel, in words; empty if nobody asked for it.
+        /// Why the kernel is not used; empty if neither end requested the fast datapath.
         why: String,
     },
 }

@@ -1,11 +1,11 @@
 //! Limits on inbound connections before their peer is known.
 //!
-//! A handshake costs us some 200 µs and holds a place until its deadline, so one address must not get
-//! all of either. When all places are taken, a new connection replaces the oldest one of the address that has most; by
-//! then an honest peer has finished its handshake. An address that tries passwords is not answered for a while, unless
-//! a peer came from there lately: a container may share its host's address, and must not lock it out.
+//! A handshake costs about 200 µs and holds a slot until its deadline, so one address must not exhaust either
+//! resource. When all slots are taken, a new connection replaces the oldest one from the address with the most; an
+//! honest peer has finished its handshake by then. An address that guesses passwords is ignored for a while, unless a
+//! peer recently connected from it: a container may share its host's address, and must not lock the host out.
 //!
-//! Invariant: what is remembered is bounded, whoever knocks.
+//! Invariant: memory use is bounded, no matter who connects.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -27,7 +27,7 @@ const WINDOW: Duration = Duration::from_secs(60);
 pub(crate) const LOCKOUT_TIME: Duration = Duration::from_secs(30);
 /// How long an address counts as that of a peer.
 const PEER_ADDRESS_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// Addresses remembered; the one that was here longest ago makes room.
+/// The most addresses remembered; the least recently seen is evicted.
 const MAX_VISITORS: usize = 1024;
 
 /// Decides about accepts.
@@ -71,8 +71,8 @@ pub(crate) enum HandshakeRefusal {
 }
 
 impl HandshakeLimits {
-    /// A connection came in; if it is taken, [`HandshakeLimits::finish`] must follow once. Where an address is given
-    /// back, the oldest unfinished connection from there has to end for it.
+    /// Handles an inbound connection; if it is accepted, [`HandshakeLimits::finish`] must be called once. If an
+    /// address is returned, the oldest unfinished connection from that address must be closed to make room.
     pub(crate) fn accept(
         &mut self,
         from: IpAddr,
@@ -128,7 +128,7 @@ impl HandshakeLimits {
         }
     }
 
-    /// A handshake failed by its password; returns whether the address is not answered from here on.
+    /// Records a wrong password; returns whether the address is now locked out.
     pub(crate) fn wrong_password(&mut self, from: IpAddr, now: Instant) -> bool {
         let visitor = self.visitor(from, now);
         visitor.wrong.push_back(now);

@@ -1,4 +1,4 @@
-//! Who we are and what lets us in: the static key pair, and the key made from the password.
+//! Our identity and credentials: the static key pair, and the key derived from the password.
 //!
 //! The static key authenticates, with all its 32 bytes; the [`PeerName`] made from it is a label.
 //! Both secrets are wiped from memory when dropped and never show in debug output.
@@ -74,7 +74,7 @@ pub(crate) fn public_of(secret: &[u8; 32]) -> [u8; 32] {
 #[derive(Clone)]
 pub struct Psk(Zeroizing<[u8; 32]>);
 
-/// A password no key can be made from.
+/// Why no key can be derived from a password.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum PskError {
     /// An empty password would look like protection and be none.
@@ -86,7 +86,7 @@ pub enum PskError {
 }
 
 impl Psk {
-    /// Stretches a password, so that whoever has recorded a handshake pays for every guess.
+    /// Stretches a password, so that every guess against a recorded handshake is expensive.
     ///
     /// Takes about 20 ms and 19 MiB; done once at the start. The cluster's name is in the salt: one
     /// password in two clusters makes two keys.
@@ -115,12 +115,12 @@ impl Psk {
         Ok(Self(key))
     }
 
-    /// What stands in for a key in a cluster without a password: known to all.
+    /// The well-known placeholder key of a cluster without a password.
     pub(crate) fn open() -> Self {
         Self(Zeroizing::new([0; 32]))
     }
 
-    /// A key that was kept.
+    /// Restores a saved key.
     pub fn from_bytes(key: Zeroizing<[u8; 32]>) -> Self {
         Self(key)
     }
@@ -130,7 +130,7 @@ impl Psk {
         &self.0
     }
 
-    /// What the password is called.
+    /// The password's identifier.
     pub fn id(&self) -> PasswordId {
         let hash = digest(&SHA256, &[ID_SALT, self.bytes().as_slice()].concat());
         let first = hash

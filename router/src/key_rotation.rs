@@ -1,10 +1,10 @@
 //! The keys that seal one connection's datagrams: when a new one is due, when an old one goes.
 //!
-//! Each side chooses the key it *receives* with and tells it over the control connection. So two
-//! sides change keys independently; but who gets a new key answers with one of its own, unless that is
-//! fresh too. Thus a side whose *sending* key is worn out need only offer a new receiving one.
+//! Each side chooses the key it *receives* with and sends it over the control connection, so the two
+//! sides rekey independently. But a side that gets a new key replies with one of its own, unless that
+//! is also fresh. So a side whose *sending* key is worn out only needs to offer a new receiving key.
 //!
-//! Invariant: a receiving key outlives its successor's offer by [`OLD_KEY_LIFETIME`], for what is on its way.
+//! Invariant: a receiving key outlives its successor's offer by [`OLD_KEY_LIFETIME`], for packets in flight.
 
 use std::time::{Duration, Instant};
 

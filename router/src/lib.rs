@@ -1,14 +1,14 @@
-//! The router as pure machines: who our neighbours are, and where each frame goes.
+//! The router as pure state machines: who our neighbours are, and where each frame goes.
 //!
-//! The control side is one machine, [`Router`]. It keeps a control connection to each neighbour
-//! (TCP, Noise inside), agrees with it on the keys that seal frames, asks over UDP whether frames
-//! get through, and dials whom it was told to, or has heard of. It opens no socket and reads no
-//! clock: the node tells it what happened and does what it asks for. It has four kinds of method:
+//! The control side is one state machine, [`Router`]. It keeps a control connection to each neighbour (TCP, Noise
+//! inside), agrees with it on the keys that seal frames, probes over UDP whether frames get through, and dials targets
+//! and discovered peers. It opens no socket and reads no clock: the node tells it what happened and does what it asks
+//! for. It has four kinds of method:
 //!
 //! * `handle_*`: something happened. Takes what and when; never fails, never blocks.
-//! * `poll_event`: what is to be done about it. Called until it is empty, after every `handle_*`.
+//! * `poll_event`: the resulting actions. Call it until it is empty, after every `handle_*`.
 //! * `poll_timeout`: when `handle_timeout` wants to be called next, and why.
-//! * the rest: questions (`connections`, `routes`…) and orders (`connect`, `send`…), which may make
+//! * the rest: queries (`connections`, `routes`…) and commands (`connect`, `send`…), which may emit
 //!   events too.
 //!
 //! The data side has no state of its own to speak of: [`frames::switch`] decides on one frame, [`session`]

@@ -1,9 +1,9 @@
-//! Which number each network has on the wire: a function of the keys that anybody uses.
+//! Assigns each network its number on the wire, as a function of the keys in use.
 //!
-//! A network's number is made from its key by a hash, so that hosts agree on it without a word. Where
-//! two keys come to one number, the larger key moves on to its next one. As every peer says which
-//! networks it uses, all come to the same numbers as soon as they know the same keys; nobody decides,
-//! and nothing is remembered of networks that nobody uses any more.
+//! A network's number is a hash of its key, so hosts agree on it without negotiation. If two keys
+//! collide, the larger key moves on to its next number. Every peer publishes the networks it uses, so
+//! all peers compute the same numbers once they know the same keys. There is no coordinator, and no
+//! state is kept for unused networks.
 //!
 //! ```text
 //!   keys in ascending order:   name:blue   name:green   subnet:10.50.0.0/16
@@ -30,13 +30,13 @@ pub struct Networks {
     numbers: BTreeMap<NetworkKey, Network>,
 }
 
-/// One network more than is kept account of.
+/// The limit on the number of networks is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("there are {0} networks already, which is all there may be: leave one first")]
 pub struct TooMany(usize);
 
 impl Networks {
-    /// `peer` uses the network; answers whether numbers changed. The default network needs no saying.
+    /// Records that `peer` uses the network; returns whether numbers changed. The default network is implicit.
     ///
     /// # Errors
     /// There are too many.
@@ -60,7 +60,7 @@ impl Networks {
         Ok(is_new && self.renumber())
     }
 
-    /// `peer` does not use the network any more; answers whether numbers changed.
+    /// `peer` no longer uses the network; returns whether numbers changed.
     pub fn remove(&mut self, peer: PeerName, key: &NetworkKey) -> bool {
         let Some(users) = self.users.get_mut(key) else {
             return false;
@@ -73,7 +73,7 @@ impl Networks {
         is_unused && self.renumber()
     }
 
-    /// `peer` is gone; answers whether numbers changed.
+    /// `peer` is gone; returns whether numbers changed.
     pub fn remove_peer(&mut self, peer: PeerName) -> bool {
         let before = self.users.len();
         self.users.retain(|_, users| {
@@ -107,8 +107,7 @@ impl Networks {
         self.users.get(key).into_iter().flatten().copied()
     }
 
-    /// Finds every number anew, and answers whether that of a key that had one is another now, or a key
-    /// came or went.
+    /// Recomputes all numbers; returns whether a key's number changed, or a key was added or removed.
     fn renumber(&mut self) -> bool {
         let mut taken = BTreeSet::from([Network::DEFAULT]);
         let mut numbers = BTreeMap::new();
@@ -137,9 +136,9 @@ pub fn choices(key: &NetworkKey) -> impl Iterator<Item = Network> {
 
 /// Keeps these hashes apart from all others.
 const DOMAIN: &[u8] = b"weft network 1";
-/// Networks in all that are kept account of.
+/// The most networks tracked in total.
 pub const MAX_NETWORKS: usize = 4096;
-/// Of one peer; each is a bridge and a TAP there.
+/// The most networks of one peer; each needs a bridge and a TAP there.
 pub const MAX_NETWORKS_OF_PEER: usize = 256;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! How connections look to people: what `weft status connections` is made from.
+//! Connection status, as shown by `weft status connections`.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -9,14 +9,14 @@ use weft_wire::{Nickname, PeerName};
 use crate::routing::topology::LinkState;
 use crate::{DatapathStatus, Target};
 
-/// How far a connection is.
+/// The state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConnectionState {
-    /// There, but not ready for frames; the info says what it waits for.
+    /// Connected, but not ready for frames; the info says what it waits for.
     Pending,
     /// Frames may flow.
     Established,
-    /// It did not come about or has ended; the info says why, and it may be tried again.
+    /// It failed or has ended; the info says why, and it may be retried.
     Failed,
     /// Being dialled again after a failure; the info says what that was.
     Retrying,
@@ -24,25 +24,25 @@ pub enum ConnectionState {
     Connecting,
 }
 
-/// One connection, one wished for, or one that failed a short while ago.
+/// A connection that exists, is wanted, or failed recently.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectionStatus {
     /// Whether we dial, or dialled.
     pub outbound: bool,
     /// The address at the other end, once known.
     pub remote: Option<SocketAddr>,
-    /// What we were told to dial, or found by discovery.
+    /// The target that was configured or discovered.
     pub target: Option<Target>,
-    /// How far it is.
+    /// Its state.
     pub state: ConnectionState,
     /// Who is at the other end, once known.
     pub peer: Option<(PeerName, Nickname)>,
     /// The cipher that seals its frames, once agreed.
     pub suite: Option<Suite>,
-    /// Time to the peer and back over UDP, once measured.
+    /// The UDP round-trip time, once measured.
     pub rtt: Option<Duration>,
-    /// The largest packet that goes there in one datagram, as far as the network's MTU, in bytes; larger
-    /// ones go in pieces.
+    /// The largest packet that fits one datagram, in bytes, capped at the network's MTU; larger ones are
+    /// fragmented.
     pub mtu: Option<u16>,
     /// Who carries its frames.
     pub datapath_status: DatapathStatus,
@@ -57,7 +57,7 @@ pub struct ConnectionStatus {
 }
 
 impl ConnectionStatus {
-    /// The address for people: where the connection leads, else what was to be dialled.
+    /// The address to display: the remote address, or else the target.
     pub fn address(&self) -> String {
         match (self.remote, &self.target) {
             (Some(remote), _) => remote.to_string(),
@@ -67,14 +67,14 @@ impl ConnectionStatus {
     }
 }
 
-/// A connection of ours as others should hear of it.
+/// One of our connections, as it is published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OwnLink {
     /// What routes are worked out from.
     pub state: LinkState,
     /// Whether we dialled.
     pub outbound: bool,
-    /// Where the peer can be dialled; of one that is relayed, which nobody has dialled, where it is.
+    /// Where the peer can be dialled; for a relayed connection, which has no dialled address, where the peer is seen.
     pub address: SocketAddr,
     /// Where the peer's datagrams come from, if that is another address.
     pub datagrams: Option<SocketAddr>,

@@ -1,7 +1,7 @@
 //! The chunks on a control connection: a 16-bit length, a kind, and bytes.
 //!
-//! Invariant: a chunk longer than allowed at that time is refused by its length, before its bytes are
-//! waited for.
+//! Invariant: a chunk over the current limit is rejected by its length field, without waiting for its
+//! body.
 
 use thiserror::Error;
 use weft_wire::control::PREAMBLE_LEN;
@@ -30,7 +30,7 @@ pub(crate) enum ChunkError {
 /// The longest chunk there can be, its kind included.
 pub(super) const MAX_CHUNK: usize = u16::MAX as usize;
 
-/// Received bytes that are not taken yet.
+/// Received bytes that have not been consumed yet.
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     bytes: Vec<u8>,
@@ -53,14 +53,14 @@ impl Inbox {
         Ok(())
     }
 
-    /// Takes the preamble, once it is there whole.
+    /// Takes the preamble once it is complete.
     pub(super) fn preamble(&mut self) -> Option<[u8; PREAMBLE_LEN]> {
         let preamble = self.rest().first_chunk().copied()?;
         self.at += PREAMBLE_LEN;
         Some(preamble)
     }
 
-    /// Takes the next chunk, of at most `limit` bytes, once it is there whole.
+    /// Takes the next chunk, of at most `limit` bytes, once it is complete.
     pub(super) fn chunk(&mut self, limit: usize) -> Result<Option<Chunk>, ChunkError> {
         let Some((len, rest)) = self.rest().split_first_chunk() else {
             return Ok(None);
@@ -89,7 +89,7 @@ impl Inbox {
 }
 
 impl Chunk {
-    /// Appends the chunk as it goes on the stream; `body` is short enough by its maker's care.
+    /// Appends the chunk in wire format; the caller ensures that `body` is short enough.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         let (kind, body) = match self {
             Self::Handshake(body) => (HANDSHAKE, body),
@@ -108,7 +108,7 @@ const REFUSAL: u8 = 1;
 const TRANSPORT: u8 = 2;
 /// Four of the longest messages; reached only while a connection is held back for some seconds.
 const MAX_HELD: usize = 4 * weft_wire::control::MAX_CONTROL;
-/// What is kept to receive into while nothing is held: more was for one long message.
+/// The buffer capacity kept while idle; anything more was only needed for one long message.
 const MAX_IDLE: usize = 4096;
 
 #[cfg(test)]

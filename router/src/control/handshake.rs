@@ -1,4 +1,4 @@
-//! What both sides must agree on before a word is sealed: preambles, then Noise `XXpsk3`.
+//! The negotiation that precedes any encrypted message: preambles, then Noise `XXpsk3`.
 //!
 //! ```text
 //!   dialling side                               accepting side
@@ -8,8 +8,8 @@
 //!        s, se, psk ───────────────────────▶                with another; a wrong password shows here
 //! ```
 //!
-//! While a password is replaced there are two that let a peer in. The accepting side tries each on the third message;
-//! the dialling side uses one, and another at its next attempt if that one is refused.
+//! During password rotation two passwords are valid. The accepting side tries each on the third message; the dialling
+//! side uses one and, if refused, tries another on its next attempt.
 //!
 //! The prologue holds both preambles as they were sent, so nobody in between can change one.
 
@@ -33,11 +33,11 @@ pub(crate) enum Side {
     Responder,
 }
 
-/// What we bring to every handshake.
+/// Our inputs to every handshake.
 #[derive(Debug)]
 pub(crate) struct Credentials {
     pub(crate) identity: Identity,
-    /// One of them is asked for; without any, anybody may come in.
+    /// The peer must know one of these keys; if empty, any peer may join.
     pub(crate) psks: Vec<Psk>,
     pub(crate) cluster: String,
     /// The ciphers that we seal frames with, a byte each. A release that does not know this list skips it.
@@ -60,7 +60,7 @@ pub(crate) enum PreambleError {
 }
 
 impl PreambleError {
-    /// As it is told to the other side; nothing is told to who does not speak weft.
+    /// The reason sent to the other side; none if that side does not speak weft.
     pub(crate) fn reason(self) -> Option<RefusalReason> {
         match self {
             Self::NotWeft(_) => None,

@@ -4,8 +4,8 @@
 //!   Preamble ──▶ Handshake ──▶ Sealed
 //! ```
 //!
-//! Knows nothing of peers, time or routes. Whatever comes in, it answers with a [`Step`] or an error;
-//! after an error the connection is of no more use, save to say why ([`Channel::refuse`]).
+//! Knows nothing of peers, time or routes. Any input yields a [`Step`] or an error; after an error
+//! the connection can only be used to send the reason ([`Channel::refuse`]).
 //!
 //! Invariants: a message is handed on only if it came sealed under the handshake; the key of each
 //! direction is replaced (Noise `REKEY`) right after a [`Control::Key`] went that way.
@@ -74,7 +74,7 @@ enum Stage {
     Broken,
 }
 
-/// How a handshake began: from that it can be repeated, byte for byte, with another password.
+/// The inputs of a handshake, from which it can be replayed byte for byte with another password.
 struct Begun {
     credentials: Arc<Credentials>,
     seed: Zeroizing<[u8; 32]>,
@@ -84,7 +84,7 @@ struct Begun {
 }
 
 impl Begun {
-    /// Reads the message that the password goes into with each other password of ours; answers its payload, too.
+    /// Retries the password-dependent message with each of our other passwords; also returns its payload.
     fn with_another_password(&self, message: &[u8]) -> Option<(HandshakeState, Vec<u8>)> {
         let (others, ciphers) = (1..self.credentials.psks.len(), &self.credentials.ciphers);
         others.into_iter().find_map(|attempt| {
@@ -109,7 +109,7 @@ pub(crate) enum Step {
     Secured {
         /// The other side's static key.
         key: [u8; 32],
-        /// The ciphers it lists, a byte each; none of a release that lists none.
+        /// Its ciphers, one byte each; empty for a release that lists none.
         ciphers: Vec<u8>,
     },
     /// A message.
@@ -157,13 +157,13 @@ impl ChannelError {
     }
 }
 
-/// A message longer than [`MAX_CONTROL`], or a connection that seals no more.
+/// A message is longer than [`MAX_CONTROL`], or the connection can no longer seal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CannotSend;
 
 impl Channel {
-    /// A fresh connection; its first bytes wait in [`Channel::take_output`]. `seed` serves this one only; `attempt`
-    /// is how many passwords were refused where it leads.
+    /// A fresh connection; its first bytes wait in [`Channel::take_output`]. `seed` must not be reused; `attempt`
+    /// is how many passwords the remote end has refused.
     pub(crate) fn new(
         side: Side,
         credentials: Arc<Credentials>,
@@ -254,7 +254,7 @@ impl Channel {
         std::mem::take(&mut self.output)
     }
 
-    /// How many sealed pieces were opened: if there are more than before, the other side lives.
+    /// How many sealed pieces were opened; an increase shows that the other side is alive.
     pub(crate) fn opened(&self) -> u64 {
         self.opened
     }
@@ -374,7 +374,7 @@ impl Channel {
         }
         self.assembly.extend_from_slice(piece);
         match *more {
-            // Pieces without end and without bytes would keep us busy for nothing.
+            // An endless stream of empty pieces would waste our CPU time.
             1 if piece.is_empty() => Err(ChannelError::NotDue("an empty piece")),
             1 => Ok(None),
             0 => {

@@ -1,7 +1,7 @@
-//! Peer discovery: dials the peers that gossip tells of, until everybody has the connections it needs.
+//! Peer discovery: dials peers learned through gossip until every peer has the connections it needs.
 //!
-//! A peer may listen at several addresses, most of them unreachable from here; they are tried in turn. Invariant: what
-//! is remembered of others is bounded, and an address that led to this router itself is not tried again for a while.
+//! A peer may listen at several addresses, most of them unreachable from here; they are tried in turn. Invariant: the
+//! state kept is bounded, and an address that led to this router itself is not tried again for a while.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -61,7 +61,7 @@ impl Discovery {
         }
     }
 
-    /// Gossip has told the addresses of a peer; `connected` is its connection if it has one.
+    /// Records a peer's addresses from gossip; `connected` is its connection if it has one.
     pub(crate) fn heard(
         &mut self,
         peer: PeerName,
@@ -161,7 +161,7 @@ impl Discovery {
         .collect()
     }
 
-    /// What is being done about one peer.
+    /// The dial state of one peer.
     pub(crate) fn dial(&mut self, peer: PeerName) -> Option<&mut Dial> {
         self.known.get_mut(&peer).map(|known| &mut known.dial)
     }
@@ -186,7 +186,7 @@ impl Discovery {
             }
             let usable = known.addresses.iter().filter(|a| !self.ours.contains(a));
             let all_tried = known.next.checked_rem(usable.count()) == Some(0);
-            // Words come from a peer that can be reached, and will say the same over others.
+            // A refusal shows that the peer is reachable, and it would refuse a relayed connection too.
             known.relayed = !candidate.relayed && all_tried && ended.reason.is_none();
             let why = match &known.in_vain {
                 Some(in_vain) if !candidate.relayed => format!("{}; {in_vain}", ended.why),

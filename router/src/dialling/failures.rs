@@ -1,5 +1,5 @@
-//! Inbound connections that failed a short while ago: the accepting side has no target to show the
-//! reason at, and its operator wants to know too.
+//! Recently failed inbound connections. The accepting side has no target under which to show the
+//! reason, but its operator needs it too.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -24,7 +24,7 @@ pub(crate) struct Failure {
 }
 
 impl Failures {
-    /// Keeps a failure in place of the one before from the same host: it tries again and again.
+    /// Records a failure, replacing the previous one from the same host, since hosts keep retrying.
     pub(crate) fn add(&mut self, failure: Failure) {
         let same =
             |kept: &Failure| kept.remote.ip() == failure.remote.ip() && kept.peer == failure.peer;
@@ -35,7 +35,7 @@ impl Failures {
         self.kept.push_back(failure);
     }
 
-    /// A peer is connected: what failed from it, or from its host before it was known, is past.
+    /// A peer has connected: clears its failures, and those of its host from before it was identified.
     pub(crate) fn connected(&mut self, peer: PeerName, remote: SocketAddr) {
         self.kept.retain(|kept| match &kept.peer {
             Some((name, _)) => *name != peer,

@@ -1,7 +1,7 @@
 //! Whom to dial, where and when.
 //!
-//! *Targets* are what an operator named, *discovery* is about peers that gossip tells of. Both keep a
-//! `schedule` for each place to dial.
+//! *Targets* are named by an operator; *discovery* covers peers learned through gossip. Both keep a
+//! `schedule` for each destination.
 
 pub mod address_preference;
 pub(crate) mod backoff;

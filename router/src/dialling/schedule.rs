@@ -1,4 +1,4 @@
-//! The schedule of one place to dial: when the next attempt is due, and how the last one ended.
+//! The schedule of one destination: when the next attempt is due, and how the last one ended.
 //!
 //! ```text
 //!             due                 the peer is connected               ended
@@ -17,7 +17,7 @@ use weft_wire::control::RefusalReason;
 use crate::ConnId;
 use crate::dialling::backoff::Backoff;
 
-/// What is to be done about a target.
+/// The dial state of a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetState {
     /// It will be dialled when its time comes.
@@ -30,7 +30,7 @@ pub enum TargetState {
     Suspended,
 }
 
-/// The state of one place to dial.
+/// The dial state of one destination.
 #[derive(Debug)]
 pub(crate) struct Dial {
     state: State,
@@ -64,7 +64,7 @@ pub(crate) struct Ended {
 }
 
 impl Ended {
-    /// An end that calls for nothing but another try.
+    /// An ending that only calls for a retry.
     pub(crate) fn because(why: impl Into<String>) -> Self {
         Self {
             why: why.into(),
@@ -117,7 +117,7 @@ impl Dial {
         self.state = State::Dialling(conn);
     }
 
-    /// It cannot be dialled before that time, for a reason of ours.
+    /// Postpones the dial until this time, for a local reason.
     pub(crate) fn put_off(&mut self, until: Instant, why: Option<&str>) {
         self.state = State::Waiting { at: until };
         if let Some(why) = why {
@@ -140,7 +140,7 @@ impl Dial {
         }
     }
 
-    /// The peer there is connected no more.
+    /// The peer has disconnected.
     pub(crate) fn disconnected(&mut self, ended: &Ended, rng: &mut impl Rng, now: Instant) {
         if self.state == State::Connected {
             self.wait(ended, rng, now);

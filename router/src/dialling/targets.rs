@@ -1,4 +1,4 @@
-//! Targets: what we were told to connect to, when each is dialled next, and what became of it.
+//! Targets: the configured addresses to connect to, when each is dialled next, and the outcome.
 //!
 //! ```text
 //!              due                    TCP and Hello                 ended
@@ -35,7 +35,7 @@ pub struct Target {
     pub port: Option<u16>,
 }
 
-/// Text that is no target.
+/// A string that is not a valid target.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("invalid peer name {0:?}, should be host[:port] or [IPv6][:port]")]
 pub struct ParseTargetError(String);
@@ -87,12 +87,12 @@ impl fmt::Display for Target {
     }
 }
 
-/// How a target fares.
+/// The status of a target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetStatus {
     /// The target as it was given.
     pub target: Target,
-    /// What is being done about it.
+    /// Its dial state.
     pub state: TargetState,
     /// The peer it led to last.
     pub peer: Option<PeerName>,
@@ -159,14 +159,14 @@ impl Targets {
         }
     }
 
-    /// A peer is connected by `conn`, whoever dialled: its targets rest.
+    /// A peer is connected by `conn`, in either direction: its targets are no longer dialled.
     pub(crate) fn peer_connected(&mut self, peer: PeerName, conn: ConnId) {
         for entry in self.of(peer) {
             entry.dial.connected(conn);
         }
     }
 
-    /// A peer is connected no more: its targets are dialled again.
+    /// A peer has disconnected: its targets are dialled again.
     pub(crate) fn peer_disconnected(
         &mut self,
         peer: PeerName,
@@ -187,7 +187,7 @@ impl Targets {
             .min()
     }
 
-    /// How each fares, by target.
+    /// The status of each target.
     pub(crate) fn statuses(&self) -> Vec<TargetStatus> {
         let status = |(target, entry): (&Target, &Entry)| TargetStatus {
             target: target.clone(),
@@ -215,7 +215,7 @@ fn is_host(text: &str) -> bool {
             && !text.starts_with(['-', '.']))
 }
 
-/// An IPv6 address, with a zone behind it if it is good on one link only: `fe80::1%eth0`.
+/// An IPv6 address, with a zone suffix if it is link-local: `fe80::1%eth0`.
 fn is_ipv6(text: &str) -> bool {
     let (addr, zone) = match text.split_once('%') {
         Some((addr, zone)) => (addr, Some(zone)),

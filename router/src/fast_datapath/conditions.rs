@@ -1,10 +1,10 @@
-//! What the fast datapath to a peer needs, and what people read where that is missing.
+//! The preconditions of the fast datapath to a peer, and the messages shown when one is not met.
 
 use std::net::IpAddr;
 
 use crate::ConnId;
 
-/// The facts about a connection that decide it.
+/// The properties of a connection that decide whether the fast datapath can be used.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Conditions {
     pub(crate) conn: ConnId,
@@ -85,5 +85,5 @@ pub(super) fn obstacle(conditions: &Conditions, support: &Support) -> Option<Why
     (ours != theirs).then_some(WhySealed::Mtu(ours, theirs))
 }
 
-/// Bytes around a packet in the underlay's: Ethernet, VXLAN, UDP and IPv4 headers.
+/// VXLAN encapsulation overhead in bytes: Ethernet, VXLAN, UDP and IPv4 headers.
 const AROUND: u16 = 14 + 8 + 8 + 20;

@@ -79,7 +79,7 @@ impl DatapathStatus {
 #[derive(Debug)]
 pub(crate) struct FastDatapath {
     peer: PeerName,
-    /// What the node was told last.
+    /// The datapath last reported to the node.
     datapath: Option<Datapath>,
     /// The address that the peer's frames are admitted from.
     admitted: Option<Ipv4Addr>,
@@ -165,7 +165,7 @@ impl FastDatapath {
         self.use_if_proven(now);
     }
 
-    /// The peer has no connection with us any more. If that `broke` off, its kernel may go on.
+    /// The peer has disconnected. If the connection `broke`, its kernel may keep forwarding.
     pub(crate) fn handle_disconnected(&mut self, broke: bool, now: Instant) {
         self.probes = None;
         self.disconnected_at = Some(now);
@@ -273,7 +273,7 @@ impl FastDatapath {
         all.into_iter().flatten().min()
     }
 
-    /// Whether nothing of it need be kept.
+    /// Whether this state can be discarded.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
         let nothing = self.admitted.is_none() && self.held_until.is_none();
         self.disconnected_at

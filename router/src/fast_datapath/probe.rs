@@ -60,7 +60,7 @@ impl ProbeState {
         }
     }
 
-    /// The path may have changed: what was acknowledged counts no more.
+    /// The path may have changed: earlier acknowledgements no longer count.
     pub(super) fn restart(&mut self, now: Instant) {
         self.acked = self.sent;
         self.acks = 0;
@@ -155,5 +155,5 @@ const UNREACHABLE_INTERVAL: Duration = Duration::from_secs(5);
 /// After so many without an acknowledgement the kernel is not used. On a path that loses one datagram in five
 /// that happens by chance once in days.
 pub(super) const MAX_UNACKED: u64 = 8;
-/// After so many acknowledgements in a row it is.
+/// After this many consecutive acknowledgements the kernel is used.
 pub(super) const MIN_ACKS: u32 = 3;

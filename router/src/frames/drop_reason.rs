@@ -1,4 +1,4 @@
-//! Why a frame or a datagram goes no further: one closed list, for logs, metrics and tests alike.
+//! Why a frame or a datagram was dropped: one closed list, for logs, metrics and tests alike.
 //!
 //! Nothing on the data path is dropped without one of these. Refused connections are another matter
 //! and have reasons of their own ([`weft_wire::control::RefusalReason`]).
@@ -7,7 +7,7 @@ weft_wire::labelled! {
     /// Why a frame or a datagram was dropped. The labels are for metrics and logs.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum DropReason {
-        /// A datagram is no packet of ours, or what was sealed in it is no message.
+        /// A datagram is not a weft packet, or its sealed content is not a valid message.
         MalformedPacket = "malformed_packet",
         /// A packet names a session we do not have: a stale key, or a stranger.
         UnknownReceiver = "unknown_receiver",
@@ -15,13 +15,13 @@ weft_wire::labelled! {
         Replayed = "replayed",
         /// A packet is so late that it cannot be told from a replayed one.
         TooOld = "too_old",
-        /// A packet does not carry the seal of its session.
+        /// A packet failed authentication.
         Forged = "forged",
         /// The key of a session has sealed as many packets as it may.
         SessionExpired = "session_expired",
         /// A frame came from a peer whose connection is not established: rings may still differ.
         NotReady = "not_ready",
-        /// A frame is too short to be one, too long to be carried, or stands for too many.
+        /// A frame is too short, too long to carry, or would split into too many segments.
         MalformedFrame = "malformed_frame",
         /// A frame belongs to a network that this host has no part in.
         UnknownNetwork = "unknown_network",
@@ -29,25 +29,25 @@ weft_wire::labelled! {
         MulticastSource = "multicast_source",
         /// A frame is for a group that ends at a bridge (`01:80:c2:00:00:0x`).
         LinkLocalGroup = "link_local_group",
-        /// An ARP packet speaks of the resolver's address, which every host has for itself.
+        /// An ARP packet refers to the resolver's address, which every host has for itself.
         DnsAddress = "dns_address",
-        /// A container speaks from an address that another one holds; it is cut off until it has a new one.
+        /// A container sends from an address that another one holds; it is cut off until it has a new one.
         AddressConflict = "address_conflict",
         /// A captured frame is for a container of this host; the bridge has brought it there.
         LocalDestination = "local_destination",
         /// No connection leads to the peer a frame is for.
         NoRoute = "no_route",
-        /// A frame was passed on too often: views of the topology differ.
+        /// A frame exceeded the hop limit: views of the topology differ.
         HopLimit = "hop_limit",
         /// A frame that we captured came back to us: views of the topology differ.
         Looped = "looped",
-        /// A flooded frame was here before: views of the topology differ.
+        /// A flooded frame was already received: views of the topology differ.
         DuplicateFlood = "duplicate_flood",
         /// A piece of a frame did not come in time, or not at all.
         FragmentLost = "fragment_lost",
-        /// A datagram is too long for a link of this host, as was not known; the next ones are shorter.
+        /// A datagram exceeded a previously unknown MTU of a local link; later datagrams are shorter.
         DatagramTooLong = "datagram_too_long",
-        /// The kernel did not take a datagram: its buffer is full, or the underlay has no way.
+        /// The kernel rejected a datagram: its buffer is full, or the underlay has no route.
         SendFailed = "send_failed",
         /// The kernel did not take a frame: the TAP's queue is full, or its link is down.
         TapFull = "tap_full",

@@ -1,8 +1,8 @@
 //! Flooded frames: each is delivered once and passed on once.
 //!
 //! Broadcast trees agree only while views of the topology do, so a flooded frame can arrive twice, or
-//! loop. It is therefore named by its origin and a number the origin counts up
-//! ([`FloodNumber`]), and each peer remembers what it has had of each origin ([`DuplicateFilter`]).
+//! loop. It is therefore identified by its origin and a sequence number ([`FloodNumber`]), and each
+//! peer remembers what it has received from each origin ([`DuplicateFilter`]).
 //!
 //! ```text
 //!         │◀───────────── MAX_STEP ──────────────▶│◀────────────── MAX_STEP ───────────────▶│
@@ -11,10 +11,10 @@
 //!  run    │                   │◀──── WINDOW ─────▶│                                         │run
 //! ```
 //!
-//! Numbers are serial (RFC 1982): they go around. An origin that starts anew starts at a random
-//! number, which lies far from its last one with a probability of 1 − 2⁻¹⁵; then a new window is
-//! begun. Otherwise its frames are taken for old ones until no new one has come for five
-//! seconds, after which there can be no copies of what came before.
+//! Numbers are serial (RFC 1982): they wrap around. A restarted origin starts at a random number,
+//! which lies far from its last one with a probability of 1 − 2⁻¹⁵; then a new window is begun.
+//! Otherwise its frames are treated as old until no new one has come for five seconds, after which
+//! there can be no copies of what came before.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -38,7 +38,7 @@ impl FloodNumber {
     }
 }
 
-/// Which flooded frames have been here, of the last [`WINDOW`] of each origin.
+/// Tracks which of the last [`WINDOW`] flooded frames of each origin have been seen.
 ///
 /// Invariant: at most [`MAX_ORIGINS`] windows, half a kilobyte each.
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ struct Window {
 }
 
 impl DuplicateFilter {
-    /// Whether frame `number` of `origin` is here for the first time; from now on it was here.
+    /// Whether frame `number` of `origin` is new; marks it as seen.
     ///
     /// Allocates only for an origin that was not heard before, or not among the last
     /// [`MAX_ORIGINS`].

@@ -1,16 +1,16 @@
-//! Messages that do not fit the path to a neighbour: in pieces there, and put together by it.
+//! Fragmentation and reassembly of messages that are too long for the path to a neighbour.
 //!
 //! ```text
 //!   message, 1407 bytes ─ Split ─▶ 2 pieces of 704 and 703, each sealed by itself ─▶ Reassembly ─▶ message
 //! ```
 //!
-//! Pieces are one neighbour's affair with the next: whoever receives puts together, whoever passes on
-//! splits anew, for another path may be wider. A piece that does not come costs its message and nothing
-//! else, unless it can be rebuilt from the others and their parity.
+//! Fragmentation is hop by hop: each receiver reassembles and each relay splits again, since the next
+//! path may have a larger MTU. A lost piece loses only its own message, unless it can be rebuilt from
+//! the other pieces and their parity.
 //!
-//! Invariants: what comes whole out of a [`Reassembly`] is what went into one [`Split`], whatever the order;
-//! a place is written once per message, so nothing of another message can show in it. Memory is a few
-//! slots per neighbour, made when the first piece comes, whatever is sent.
+//! Invariants: a [`Reassembly`] outputs exactly what went into one [`Split`], in any arrival order; each
+//! position is written once per message, so no data of another message can leak into it. Memory is bounded
+//! to a few slots per neighbour, allocated when the first piece arrives.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -73,7 +73,7 @@ fn xor(into: &mut [u8], other: &[u8]) {
     }
 }
 
-/// Messages of one neighbour whose pieces have not all come.
+/// Incomplete messages from one neighbour.
 #[derive(Debug)]
 pub struct Reassembly {
     slots: [Slot; SLOTS],
@@ -83,10 +83,10 @@ pub struct Reassembly {
 /// A piece that cannot be put where it says it belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum PieceError {
-    /// It was there before.
+    /// It is a duplicate.
     #[error("this piece of the message was there before")]
     Repeated,
-    /// Others of its message say otherwise.
+    /// It is inconsistent with other pieces of its message.
     #[error("the pieces of the message do not agree on how it was split")]
     Other,
     /// No message is that long.
@@ -106,7 +106,7 @@ impl Reassembly {
     /// Takes a piece; returns its message if it was the last one that was missing.
     ///
     /// # Errors
-    /// The piece does not go with those that are there, which stay.
+    /// The piece is inconsistent with those already received, which are kept.
     pub fn push(
         &mut self,
         header: FragmentHeader,
@@ -146,8 +146,8 @@ impl Reassembly {
         self.give_up(|slot| now >= slot.begun + REASSEMBLY_TIMEOUT);
     }
 
-    /// Gives up messages that several later ones have overtaken: paths mix up the order of neighbours only, as TCP takes
-    /// it, too (RFC 5681, duplicate acknowledgements).
+    /// Discards messages that several later ones have overtaken: paths only reorder nearby packets, as TCP also assumes
+    /// (RFC 5681, duplicate acknowledgements).
     pub fn give_up_overtaken(&mut self) {
         self.give_up(|slot| slot.later >= SLOTS);
     }
@@ -160,7 +160,7 @@ impl Reassembly {
         }
     }
 
-    /// How many messages were given up since this was asked last.
+    /// How many messages were discarded since the last call.
     pub fn take_lost(&mut self) -> usize {
         std::mem::take(&mut self.lost)
     }
@@ -297,12 +297,12 @@ impl Slot {
     }
 }
 
-/// Messages of one neighbour that may wait for pieces at a time. Pieces leave one after another, so it
-/// takes a path that mixes up their order for more than one.
+/// How many messages from one neighbour may be incomplete at once. Pieces are sent in order, so more
+/// than one is only needed on a path that reorders them.
 const SLOTS: usize = 4;
 /// The longest message: the largest frame, its tags and its header.
 const MAX_MESSAGE: usize = 65_536 + 64;
-/// How long a piece may come after the first of its message. Even the slowest path mixes up less.
+/// How long after a message's first piece the others may arrive. Even the slowest path reorders by less.
 const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The way of one frame: where it goes, and in what pieces.
+//! The path of a frame: where it goes, and how it is split.
 
 pub mod drop_reason;
 pub mod flood;

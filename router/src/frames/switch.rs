@@ -1,4 +1,4 @@
-//! What becomes of one frame: the rules of the one Ethernet that all hosts make up.
+//! The forwarding decision for one frame: the rules of the Ethernet segment that spans all hosts.
 //!
 //! ```text
 //!  decide_captured   a frame off the TAP          Forward to its peer | Flood | Drop
@@ -7,8 +7,8 @@
 //! ```
 //!
 //! All three are pure functions of the frame and of what the control side knows ([`View`]; for
-//! floods also of what has been here before). They neither allocate nor lock, so any thread may call
-//! them. Carrying the decision out is the caller's: it knows connections, this file knows none.
+//! floods also of the frames already seen). They neither allocate nor lock, so any thread may call
+//! them. The caller carries out the decision, since only it knows the connections.
 //!
 //! Invariants: a frame from a peer is never sent to a peer again but along its own route or tree,
 //! so the mesh has no loop even though every bridge floods; nothing crosses that must end at a host
@@ -25,36 +25,36 @@ use crate::frames::flood::DuplicateFilter;
 use crate::macs::table::Location;
 pub use crate::macs::view::View;
 
-/// What becomes of a frame captured on this host.
+/// The action for a frame captured on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Captured {
     /// Send it to this peer, over the next hop to it.
     Forward(PeerName),
     /// Send it to all, along our broadcast tree.
     Flood,
-    /// Nothing.
+    /// Drop it.
     Drop(DropReason),
 }
 
-/// What becomes of a frame that a peer sent us to deliver or to pass on.
+/// The action for a unicast frame received from a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Received {
     /// Inject it: it is for this host.
     Deliver,
     /// Send it to the next hop to its destination, with one hop less.
     Relay,
-    /// Nothing.
+    /// Drop it.
     Drop(DropReason),
 }
 
-/// What becomes of a flooded frame.
+/// The action for a flooded frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flooded {
     /// Inject it and send it on along the broadcast tree of its origin, with one hop less.
     DeliverAndPassOn,
     /// Inject it; it may not be passed on any more.
     Deliver,
-    /// Nothing.
+    /// Drop it.
     Drop(DropReason),
 }
 
@@ -117,8 +117,8 @@ pub fn decide_flood(
     }
 }
 
-/// Whether a frame speaks from an address that was taken from its container. Independent rings may
-/// have given one address out twice; when they meet, one of the two falls silent.
+/// Whether a frame is sent from an address that was taken from its container. Independent rings may
+/// have given one address out twice; when they meet, one of the two is cut off.
 fn in_conflict(frame: &Frame<'_>, view: &View<'_>) -> bool {
     let is_taken = |addr| view.conflicts.binary_search(&addr).is_ok();
     !view.conflicts.is_empty() && frame.sender().is_some_and(is_taken)

@@ -1,12 +1,12 @@
-//! Which MAC has which IP address: what peers registered, and the answer to who asks for one.
+//! IP-to-MAC bindings that peers have registered, and proxy replies to address resolution requests.
 //!
-//! A container that wants to send to an address asks all others who has it. Where the address belongs
-//! to a container that a reachable peer has registered, the router answers by itself ([`answer`]), and
-//! nobody else is bothered. As with MACs, [`Bindings`] is the table of the control side and
-//! [`BindingView`] the copy that threads read.
+//! A container that wants to send to an address broadcasts a request for its MAC. Where the address
+//! belongs to a container that a reachable peer has registered, the router answers by itself
+//! ([`answer`]), and the request is not flooded. As with MACs, [`Bindings`] is the table of the
+//! control side and [`BindingView`] the copy that threads read.
 //!
-//! An address that several places, or several MACs, claim is nobody's: the question passes, and
-//! those who have it may answer.
+//! An address claimed by several locations or MACs has no holder: the request is forwarded, and the
+//! claimants may answer it.
 //!
 //! Invariants: at most [`MAX_ADDRESSES`] addresses, [`MAX_ADDRESSES_PER_LOCATION`] for one place, each
 //! one that a single host can have; the view has an address exactly if there is one MAC in one
@@ -40,9 +40,9 @@ pub struct Bindings {
 type Sole = HashMap<Key, Holder>;
 
 impl Bindings {
-    /// Notes that `mac`, in this place, has these addresses and no others. Tells how many of them were
-    /// not taken: because of a bound, or because no single host can have them. Those who ask for
-    /// these are not answered by us.
+    /// Records that `mac` at this location has exactly these addresses. Returns how many were
+    /// rejected, because of a limit or because no single host can have them. We do not answer requests
+    /// for those.
     pub fn bind(
         &mut self,
         network: Network,
@@ -85,7 +85,7 @@ impl Bindings {
         }
     }
 
-    /// Removes all that was noted of a peer; tells whether there was anything.
+    /// Removes all bindings of a peer; returns whether there were any.
     pub fn remove_peer(&mut self, peer: PeerName) -> bool {
         let gone = Location::Peer(peer);
         let first = (
@@ -131,7 +131,7 @@ impl Bindings {
         self.holders.len()
     }
 
-    /// Has the view of an address follow the table.
+    /// Updates the view of an address from the table.
     fn refresh(&mut self, key: Key) {
         let mut holders = self.holders.get(&key).into_iter().flatten();
         let sole = holders.next().filter(|_| holders.next().is_none()).copied();
@@ -218,7 +218,7 @@ fn is_of_one_host(addr: IpAddr) -> bool {
 
 /// The most addresses in all; it bounds the memory (about 15 MB) and what copying the view costs.
 pub const MAX_ADDRESSES: usize = 65_536;
-/// The most addresses in one place, so that one host gone mad does not fill the table for all: a few for
+/// The most addresses at one location, so that one misbehaving host cannot fill the table: a few for
 /// each port of a Linux bridge.
 pub const MAX_ADDRESSES_PER_LOCATION: usize = 4096;
 

@@ -40,7 +40,7 @@ pub const RETRY_DELAY: Duration = Duration::from_secs(60);
 pub const MAX_REGISTERED: usize = 1024;
 /// The most learned MACs that are published.
 pub const MAX_LEARNED: usize = 1024;
-/// The most of these behind one port, so that one container gone mad does not use all of them up.
+/// The most learned MACs behind one port, so that one misbehaving container cannot use up the limit.
 pub const MAX_LEARNED_PER_PORT: usize = 64;
 
 /// A MAC in a network.
@@ -121,7 +121,7 @@ impl LocalMacs {
         }
     }
 
-    /// The MAC table has found a MAC at another place.
+    /// The MAC table has moved a MAC to another location.
     pub fn handle_placed(&mut self, key: Key, at: Option<Location>, now: Instant) {
         let is_here = at == Some(Location::Local) && !self.registered.contains_key(&key);
         if is_here {
@@ -214,7 +214,7 @@ impl LocalMacs {
         here < MAX_LEARNED_PER_PORT && all < MAX_LEARNED
     }
 
-    /// Drops what was learned of a MAC; tells what that was.
+    /// Forgets a learned MAC; returns its previous state.
     fn unlearn(&mut self, key: Key) -> Option<Learned> {
         let was = self.learned.remove(&key)?;
         if let Learned::Published { port } = was {

@@ -19,8 +19,8 @@
 //!
 //! * where it was registered, whatever is seen elsewhere; if in several places, the last of these that
 //!   registered it or sent from it;
-//! * else where it was seen last;
-//! * else where somebody says to have learned it.
+//! * otherwise, where it was last seen;
+//! * otherwise, where a peer claims to have learned it.
 //!
 //! Invariants: at most [`MAX_MACS`] entries, of which in one place [`MAX_MACS_PER_LOCATION`] were only
 //! seen, and [`MAX_CLAIMS_PER_LOCATION`] are claimed for it; no group addresses; a claimed MAC has an
@@ -53,7 +53,7 @@ impl Location {
     }
 }
 
-/// How somebody knows that a MAC is in a place.
+/// How a MAC's location is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// It was seen to send from there.
@@ -62,7 +62,7 @@ pub enum Kind {
     Registered,
 }
 
-/// What the table made of a MAC that was seen, or claimed.
+/// The result of learning or claiming a MAC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Learned {
     /// It is where it was.
@@ -74,12 +74,12 @@ pub enum Learned {
         /// Where it was.
         from: Location,
     },
-    /// It stays where it is: that counts more.
+    /// It keeps its current location, which takes precedence.
     Kept {
         /// Where it is.
         at: Location,
     },
-    /// The table, or what it takes for one place, is full; frames for this MAC are flooded.
+    /// The table, or this location's quota, is full; frames for this MAC are flooded.
     Full,
     /// It is a group address, which no sender has.
     Group,
@@ -94,7 +94,7 @@ pub struct MacEntry {
     pub mac: MacAddr,
     /// Where it is.
     pub location: Location,
-    /// How somebody says to know that it is there; none if it was only seen.
+    /// The kind of claim for this location; `None` if the MAC was only seen there.
     pub claim: Option<Kind>,
     /// When it was last seen to send, or claimed; see the module about how exact this is.
     pub last_seen: Instant,
@@ -162,8 +162,8 @@ impl MacTable {
         before.map_or(Learned::New, |from| Learned::Moved { from })
     }
 
-    /// Notes that somebody says where `mac` is, in place of what was said of it and this `location`
-    /// before. It stays said until [`Self::withdraw`].
+    /// Records a claim that `mac` is at `location`, replacing any earlier claim for that pair. The
+    /// claim lasts until [`Self::withdraw`].
     pub fn claim(
         &mut self,
         network: Network,
@@ -201,8 +201,8 @@ impl MacTable {
         }
     }
 
-    /// Notes that nobody says any more that `mac` is at `location`. Tells where it is after that if
-    /// it was there.
+    /// Withdraws the claim that `mac` is at `location`. Returns its new location if that changes
+    /// it.
     pub fn withdraw(
         &mut self,
         network: Network,
@@ -227,7 +227,7 @@ impl MacTable {
         Some(self.places.get(&(network, mac))?.location)
     }
 
-    /// Removes all MACs of `peer`, and all it said; returns, in order, where they are after that.
+    /// Removes all MACs and claims of `peer`; returns their new locations, in order.
     pub fn remove_peer(&mut self, peer: PeerName) -> Vec<Placed> {
         let gone = Location::Peer(peer);
         let said = self.claims.iter();
@@ -361,7 +361,7 @@ impl MacTable {
         Arc::make_mut(&mut self.places).insert(key, place);
     }
 
-    /// Takes an entry out; its claims stay. Tells when it was last seen.
+    /// Removes an entry but keeps its claims. Returns when it was last seen.
     fn unplace(&mut self, key: Key) -> Option<Instant> {
         let location = Arc::make_mut(&mut self.places).remove(&key)?.location;
         if self.claim_of(key, location).is_none() {
@@ -415,7 +415,7 @@ impl MacTable {
     }
 }
 
-/// Counts one less; what there is none of is not kept.
+/// Decrements a count, and removes it at zero.
 pub(super) fn take_one<K: Ord>(counts: &mut BTreeMap<K, usize>, of: K) {
     if let Some(count) = counts.get_mut(&of) {
         *count -= 1;
@@ -464,8 +464,8 @@ impl MacView {
 
 /// The most entries in all; it bounds the memory (about 10 MB) and what copying the map costs.
 pub const MAX_MACS: usize = 65_536;
-/// The most entries in one place that were only seen there, so that one host gone mad does not fill the
-/// table for all: as many as a Linux bridge has ports (`BR_MAX_PORTS`).
+/// The most entries in one place that were only seen there, so that one misbehaving host cannot fill
+/// the table: as many as a Linux bridge has ports (`BR_MAX_PORTS`).
 pub const MAX_MACS_PER_LOCATION: usize = 1024;
 /// The most MACs that may be claimed for one place: a container at each port of a bridge, and as many
 /// that were learned.

@@ -1,4 +1,4 @@
-//! What is known when it is decided what becomes of a frame.
+//! The state that forwarding decisions are based on.
 
 use std::net::{IpAddr, Ipv4Addr};
 

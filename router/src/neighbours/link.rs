@@ -8,7 +8,7 @@
 //!      └── who is at the end of the first one? ──────────────▶ Contest ─┘ the other gave no sign of life
 //! ```
 //!
-//! Whatever is not `Up` in time is closed.
+//! A connection that is not `Up` by its deadline is closed.
 
 use std::cmp::min_by_key;
 use std::net::SocketAddr;
@@ -34,20 +34,20 @@ pub(crate) struct Link {
     pub(crate) channel: Channel,
     /// The other side's static key, once the handshake has shown it.
     pub(crate) key: Option<[u8; 32]>,
-    /// The ciphers that the other side takes, as it said in the handshake; older releases say none.
+    /// The ciphers that the other side listed in the handshake; older releases list none.
     pub(crate) ciphers: Vec<Suite>,
-    /// Whether the other side joins packets that come in pieces.
+    /// Whether the other side reassembles fragmented packets.
     pub(crate) joins: bool,
-    /// We have said who we are.
+    /// We have sent our `Hello`.
     pub(crate) greeted: bool,
     /// Who the other side is; from then on it is not `Greeting`.
     pub(crate) hello: Option<Hello>,
     pub(crate) stage: Stage,
-    /// When something sealed came last, and how much had come by then. Bytes that do not open are
-    /// no sign of life: a stream that lost its order would never be found out.
+    /// When sealed data last arrived, and how much had arrived by then. Bytes that cannot be opened
+    /// are no sign of life: otherwise a stream that is out of sync would never be detected.
     received: Option<Instant>,
     opened: u64,
-    /// Nothing ever came.
+    /// Nothing was ever received.
     mute: bool,
     began: Instant,
 }
@@ -57,28 +57,28 @@ pub(crate) struct Link {
 pub(crate) enum Origin {
     /// They dialled.
     Inbound,
-    /// We were told to dial.
+    /// We dialled a target.
     Target(Target),
-    /// Gossip told us of a peer there.
+    /// We dialled a peer learned through gossip.
     Discovered(Candidate),
-    /// They dialled over other peers; this neighbour has handed it to us.
+    /// They dialled through other peers, and this neighbour relayed it to us.
     Relayed { via: PeerName },
 }
 
-/// How far a connection is.
+/// The stage of a connection.
 #[derive(Debug)]
 pub(crate) enum Stage {
     /// Handshake, then waiting for `Hello`.
     Greeting { deadline: Instant },
-    /// Whoever has the connection `over` must show that it lives before this one is refused.
+    /// The peer of the connection `over` must prove that it is alive before this one is refused.
     Contest { over: ConnId, deadline: Instant },
-    /// The other side says which of this and `over` goes on.
+    /// The other side decides whether this connection or `over` is kept.
     Standby { over: ConnId, deadline: Instant },
     /// It is the connection of its peer.
     Up(Box<Up>),
 }
 
-/// What a connection has while it is its peer's one.
+/// The state of a connection while it is the active one for its peer.
 #[derive(Debug)]
 pub(crate) struct Up {
     pub(crate) since: Instant,
@@ -92,15 +92,15 @@ pub(crate) struct Up {
     /// Whether we, and whether the other side, last said that frames may flow.
     pub(crate) we_ready: bool,
     pub(crate) they_ready: bool,
-    /// Others may hear of the connection: of a relayed one when datagrams come through.
+    /// The connection may be announced; a relayed one only once datagrams get through.
     pub(crate) announced: bool,
     /// Whether gossip tells all peers of it: from when it is established, or [`PUBLISH_DELAY`] old.
     pub(crate) is_public: bool,
-    /// What of relayed connections it may bring.
+    /// The rate limit for relayed traffic received over it.
     pub(crate) allowance: Allowance,
-    /// What of messages between peers may go to the neighbour.
+    /// The rate limit for routed messages sent to the neighbour.
     pub(crate) messages: Allowance,
-    /// What of them is taken from it. What others have us send must not keep it from being heard.
+    /// The rate limit for routed messages from it; separate, so that traffic we forward cannot starve them.
     pub(crate) received_messages: Allowance,
     /// Another connection contests this one: any sign of life settles it.
     pub(crate) challenged: bool,
@@ -140,7 +140,7 @@ impl Link {
         self.channel.push(bytes)
     }
 
-    /// Whether something sealed has come since this was asked last.
+    /// Whether sealed data has arrived since the last call.
     pub(crate) fn has_heard(&mut self, now: Instant) -> bool {
         let opened = self.channel.opened();
         let received = opened > self.opened;
@@ -151,12 +151,12 @@ impl Link {
         received
     }
 
-    /// Nothing ever came.
+    /// Whether nothing was ever received.
     pub(crate) fn is_mute(&self) -> bool {
         self.mute
     }
 
-    /// Nothing came for too long.
+    /// Whether nothing was received for too long.
     pub(crate) fn is_silent(&self, now: Instant) -> bool {
         now >= self.silent_at()
     }
@@ -204,8 +204,8 @@ impl Link {
         Some(self.hello.as_ref()?.name)
     }
 
-    /// Where the peer should take datagrams, as long as none came from it: at the port it says it
-    /// listens on, unless an operator said another one.
+    /// The peer's presumed UDP address until a datagram arrives from it: at its announced port,
+    /// unless an operator gave another.
     pub(crate) fn datagrams_to(&self) -> SocketAddr {
         let mut to = self.remote;
         let explicit = match &self.origin {
@@ -224,7 +224,7 @@ impl Link {
         since.unwrap_or(self.began) + KEEPALIVE_TIMEOUT
     }
 
-    /// When something is to be done about it, and what.
+    /// Its next deadline, and the reason.
     pub(crate) fn poll_timeout(&self) -> (Instant, &'static str) {
         match &self.stage {
             Stage::Greeting { deadline } => (*deadline, "handshake"),
@@ -279,7 +279,7 @@ impl Up {
         due
     }
 
-    /// What is known of short datagrams.
+    /// What heartbeats show about the path.
     pub(crate) fn reachability(&self) -> Reachability {
         Reachability {
             rtt: self.liveness.rtt(),
@@ -288,7 +288,7 @@ impl Up {
     }
 
     fn timeouts(&self) -> [(Instant, &'static str); 5] {
-        // Without a key from the peer there is nothing to ask with; that it gives none shows later.
+        // Without the peer's key we cannot send heartbeats; a key that never comes is detected later.
         let dead_at = self.liveness.dead_at();
         let (question, probe) = if self.keys.can_send() {
             let probe = self.path.poll_timeout().filter(|_| self.announced);

@@ -19,18 +19,18 @@ use crate::neighbours::link::{Link, Up};
 pub(crate) struct LinkTable {
     all: BTreeMap<ConnId, Entry>,
     due: BTreeSet<(Instant, ConnId)>,
-    /// Those that may have come to be due at another time.
+    /// Connections whose deadline may have changed.
     touched: Vec<ConnId>,
 }
 
 #[derive(Debug)]
 struct Entry {
     link: Link,
-    /// Where it stands in `due`; none of one that is touched.
+    /// Its key in `due`; `None` while it is touched.
     due: Option<Instant>,
 }
 
-/// So many are asked each time before they are put in order again.
+/// The most touched connections that are polled individually before they are sorted again.
 const MAX_TOUCHED: usize = 4;
 
 impl LinkTable {
@@ -93,7 +93,7 @@ impl LinkTable {
         self.all.values().map(|held| &held.link)
     }
 
-    /// When something is to be done about one of them, and what.
+    /// The earliest deadline of any connection, and the reason.
     pub(crate) fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let first = self.due.first().map(|(_, conn)| conn);
         let all = first.into_iter().chain(&self.touched);
@@ -101,14 +101,14 @@ impl LinkTable {
         times.min_by_key(|(at, _)| *at)
     }
 
-    /// Those that something is to be done about.
+    /// The connections that are due.
     pub(crate) fn due(&mut self, now: Instant) -> BTreeSet<ConnId> {
         self.put_in_order();
         let due = self.due.iter().take_while(|(at, _)| *at <= now);
         due.map(|(_, conn)| *conn).collect()
     }
 
-    /// For one more that is touched.
+    /// Makes room for one more touched connection.
     fn make_room(&mut self) {
         if self.touched.len() >= MAX_TOUCHED {
             self.put_in_order();

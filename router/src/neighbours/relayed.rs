@@ -1,7 +1,7 @@
-//! Relayed control connections by name, and how much a neighbour may have us hand on.
+//! Relayed control connections by name, and rate limits on what we forward for a neighbour.
 //!
-//! Invariants: no two connections have one name, and what a neighbour makes us do in a second is bounded,
-//! whoever it says it speaks for.
+//! Invariants: connection names are unique, and the work that a neighbour can cause per second is
+//! bounded, whichever source it claims.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -61,7 +61,7 @@ impl Relays {
     }
 }
 
-/// What one connection may still carry of something, in bytes; it fills up again with time.
+/// A token bucket for one kind of traffic on a connection, in bytes.
 #[derive(Debug)]
 pub(crate) struct Allowance {
     rate: Rate,
@@ -78,7 +78,7 @@ impl Allowance {
         }
     }
 
-    /// Takes a piece with so many bytes in it; `false` if it must be dropped.
+    /// Accounts for a piece of this size; `false` if it must be dropped.
     pub(crate) fn take(&mut self, bytes: usize, now: Instant) -> bool {
         let steps = now.saturating_duration_since(self.filled).as_millis() / STEP.as_millis();
         let steps = u32::try_from(steps).unwrap_or(u32::MAX);
@@ -98,14 +98,14 @@ impl Allowance {
     }
 }
 
-/// How much that is.
+/// The parameters of a token bucket.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rate {
-    /// Bytes at once.
+    /// The burst size in bytes.
     burst: usize,
     /// Bytes that are added in each [`STEP`].
     per_step: usize,
-    /// What a piece costs beside its bytes: short ones are work, too.
+    /// The fixed cost per piece, since short ones take work too.
     each: usize,
 }
 

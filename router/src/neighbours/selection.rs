@@ -9,10 +9,10 @@
 //! * about log₂ n rings give a graph with few hops, as random graphs have;
 //! * a peer that joins or leaves concerns only its neighbours on the rings.
 //!
-//! If a ring neighbour cannot be reached, the one behind it is connected with as well.
+//! If a ring neighbour is unreachable, we also connect to the next peer beyond it.
 //!
 //! The first ring follows every join and leave at once, so that there is always a route to everybody. The others wait
-//! until membership has settled: while a thousand peers start, each would else change its neighbours every few
+//! until membership has settled: while a thousand peers start, each would otherwise change its neighbours every few
 //! milliseconds, and gossip would carry every connection made and dropped.
 //!
 //! Invariant: memory is bounded by the number of peers, and a connection does not become wanted and unwanted in
@@ -46,7 +46,7 @@ pub(crate) struct NeighbourSelection {
 /// Peers joining and leaving.
 #[derive(Debug, Default)]
 struct Churn {
-    /// All there were at the last review.
+    /// All peers at the last review.
     peers: BTreeSet<PeerName>,
     /// When the last of them joined or left, and the first one since membership was settled.
     last: Option<Instant>,
@@ -77,15 +77,15 @@ impl NeighbourSelection {
         }
     }
 
-    /// There may be so many connections from here on.
+    /// Sets the connection limit.
     pub(crate) fn set_limit(&mut self, limit: usize, now: Instant) {
         self.limit = limit;
         self.review_at = Some(now);
     }
 
-    /// A peer joined, left, or became reachable or unreachable; `peers` is how many there are now, us included.
-    /// The first one above the limit is acted on at once: a newcomer to a large mesh, who hears of all peers in one
-    /// moment, would else dial as many as the limit allows and drop most of them again.
+    /// A peer joined, left, or became reachable or unreachable; `peers` is how many there are now, us included. The
+    /// first one above the limit is acted on at once: a newcomer to a large mesh learns of all peers at once, and
+    /// would otherwise dial as many as the limit allows and drop most of them again.
     pub(crate) fn peers_changed(&mut self, peers: usize, now: Instant) {
         if self.limit > 0 {
             let at = match !self.is_sparse && peers > self.limit + 1 {
@@ -190,7 +190,7 @@ impl NeighbourSelection {
             .is_some_and(|demand| demand.is_wanted)
     }
 
-    /// With at most so many other peers, each is connected with again.
+    /// The number of other peers at or below which the mesh becomes full again.
     fn dense_limit(&self) -> usize {
         self.limit - self.limit / 4
     }
@@ -203,7 +203,7 @@ impl NeighbourSelection {
 }
 
 impl Churn {
-    /// Notes who is there. Returns when membership may be settled, or `None` if it is.
+    /// Records the current peers. Returns when membership may be settled, or `None` if it is.
     fn review(&mut self, peers: &BTreeSet<PeerName>, now: Instant) -> Option<Instant> {
         if self.peers != *peers {
             self.peers.clone_from(peers);
@@ -267,7 +267,7 @@ fn position(ring: usize, peer: PeerName) -> u64 {
 
 /// How long frames must flow before they are worth a connection.
 const DEMAND_DELAY: Duration = Duration::from_secs(3);
-/// A gap this long, which is some intervals of the node's traffic check, starts that time anew.
+/// A gap this long, a few intervals of the node's traffic check, restarts that delay.
 const DEMAND_GAP: Duration = Duration::from_millis(1600);
 /// After this long without frames the connection is not needed any more.
 pub(crate) const DEMAND_TIMEOUT: Duration = Duration::from_secs(120);

@@ -1,4 +1,4 @@
-//! Whether datagrams get through to a peer and back, from which address its own come, and the round-trip time.
+//! UDP liveness of a peer: two-way reachability, the peer's source address, and the round-trip time.
 //!
 //! ```text
 //!              answered                   13 requests in a row without a reply
@@ -10,9 +10,9 @@
 //!   Unproven, Lost: a request every 500 ms, the first ones sooner; dead after 30 s without a reply
 //! ```
 //!
-//! Missed replies count, as in BFD (RFC 5880), not time: a host too busy to send requests does not take its
-//! connections for lost. There are many of them, so that a path that loses one datagram in five stays in use (all 13
-//! are lost by chance once in some 800 hours), while a path that is cut is left within four seconds.
+//! Missed replies count, as in BFD (RFC 5880), not time: a host too busy to send requests does not declare its
+//! connections lost. There are many of them, so that a path that loses one datagram in five stays in use (all 13 are
+//! lost by chance once in some 800 hours), while a path that is cut is left within four seconds.
 //!
 //! Stamps are our own clock in microseconds. The peer returns them, and can lie about nothing but its own delay.
 //! Invariant: the peer's address follows the *newest* authentic heartbeat only, so that neither a replayed nor an
@@ -29,10 +29,10 @@ pub(crate) struct Liveness {
     /// What stamps are counted from.
     epoch: Instant,
     started: Instant,
-    /// Where the peer takes datagrams.
+    /// The peer's UDP address.
     remote: SocketAddr,
     state: State,
-    /// Questions since the last one that was answered.
+    /// Requests sent since the last reply.
     unanswered: u32,
     probed_at: Option<Instant>,
     next_probe: Instant,
@@ -47,12 +47,12 @@ pub(crate) struct Liveness {
 enum State {
     Unproven,
     Alive,
-    /// So many questions were answered since it was.
+    /// The path is lost; holds the number of replies since.
     Lost(u32),
 }
 
 impl Liveness {
-    /// The first question is due at once.
+    /// The first request is due at once.
     pub(crate) fn new(epoch: Instant, remote: SocketAddr, now: Instant) -> Self {
         Self {
             epoch,
@@ -69,8 +69,8 @@ impl Liveness {
         }
     }
 
-    /// An authentic heartbeat came, and was answered if it was a question. Returns where the peer's
-    /// datagrams come from, if that is somewhere else than before.
+    /// Handles an authentic heartbeat; a request has already been answered. Returns the peer's
+    /// source address if it has changed.
     pub(crate) fn handle(
         &mut self,
         from: SocketAddr,
@@ -98,17 +98,17 @@ impl Liveness {
         moved.then_some(from)
     }
 
-    /// Something was sent to the peer in the last moments, and nothing of it came.
+    /// We recently sent traffic to the peer and received nothing back.
     pub(crate) fn handle_no_traffic(&mut self, now: Instant) {
         let probed_at = self.probed_at.is_some_and(|at| now < at + REPLY_TIMEOUT);
         if self.state == State::Alive && self.unanswered == 0 && !probed_at {
-            // What was sent was a question of its kind.
+            // The traffic counts as an unanswered request.
             self.unanswered = 1;
             self.next_probe = now;
         }
     }
 
-    /// The question that is due, if one is.
+    /// The request that is due, if any.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Option<Heartbeat> {
         if now < self.next_probe {
             return None;
@@ -119,7 +119,7 @@ impl Liveness {
         Some(self.probe(now))
     }
 
-    /// A question, due or not.
+    /// Creates a request, whether due or not.
     pub(crate) fn probe(&mut self, now: Instant) -> Heartbeat {
         let rtt = self.rtt.unwrap_or_default();
         let pause = match self.state {
@@ -127,7 +127,7 @@ impl Liveness {
             State::Unproven => SEARCH_INTERVAL.min(FIRST_RETRY * 2_u32.pow(self.unanswered.min(5))),
             State::Lost(_) => SEARCH_INTERVAL,
             State::Alive if self.unanswered == 0 => REPLY_TIMEOUT.max(rtt * 2),
-            // However long the way is, answers to many of them come before the last one is asked.
+            // However long the round trip, many replies can arrive before the last request is sent.
             State::Alive => RETRY_INTERVAL.max(rtt / 4),
         };
         self.probed_at = Some(now);
@@ -140,18 +140,18 @@ impl Liveness {
         }
     }
 
-    /// When the next question is due. While none is answered that is often enough to see
+    /// When the next request is due. While none is answered that is often enough to see
     /// [`Self::is_alive`] and [`Self::is_dead`] change.
     pub(crate) fn poll_timeout(&self) -> Instant {
         self.next_probe
     }
 
-    /// Questions are answered: frames may go this way.
+    /// Whether requests are answered, so that frames may use this path.
     pub(crate) fn is_alive(&self) -> bool {
         self.state == State::Alive
     }
 
-    /// It is alive, and no question waits for its answer suspiciously long.
+    /// Whether the path is alive and no reply is overdue.
     pub(crate) fn is_reliable(&self) -> bool {
         self.state == State::Alive && self.unanswered <= 2
     }
@@ -161,22 +161,22 @@ impl Liveness {
         self.replied_at.unwrap_or(self.started) + DEAD_TIMEOUT
     }
 
-    /// No question was answered for too long.
+    /// No request was answered for too long.
     pub(crate) fn is_dead(&self, now: Instant) -> bool {
         now >= self.dead_at()
     }
 
-    /// Questions since the last one that was answered.
+    /// Requests sent since the last reply.
     pub(crate) fn unanswered(&self) -> u32 {
         self.unanswered
     }
 
-    /// Where the peer takes datagrams.
+    /// The peer's UDP address.
     pub(crate) fn remote(&self) -> SocketAddr {
         self.remote
     }
 
-    /// Time to the peer and back, smoothed.
+    /// The smoothed round-trip time.
     pub(crate) fn rtt(&self) -> Option<Duration> {
         self.rtt
     }
@@ -184,7 +184,7 @@ impl Liveness {
     fn take_reply(&mut self, stamp: u64, now: Instant) {
         let sent = self.epoch + Duration::from_micros(stamp);
         let sample = now.saturating_duration_since(sent);
-        // One part in eight of what is new, as TCP does it (RFC 6298).
+        // A new sample has a weight of 1/8, as in TCP (RFC 6298).
         self.rtt = Some(self.rtt.map_or(sample, |rtt| (rtt * 7 + sample) / 8));
         self.replied_at = Some(now);
         self.unanswered = 0;

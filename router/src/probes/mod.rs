@@ -1,4 +1,4 @@
-//! What is asked over UDP: whether a peer answers, and how long datagrams to it may be.
+//! UDP probes: peer liveness and path MTU discovery.
 
 pub(crate) mod liveness;
 pub(crate) mod path_mtu;

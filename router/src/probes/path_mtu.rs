@@ -28,27 +28,27 @@ use weft_wire::packet::OVERHEAD;
 /// How long the datagrams on the path to one peer may be; lengths are of UDP payload, in bytes.
 #[derive(Debug)]
 pub(crate) struct PathMtu {
-    /// The longest that is of use.
+    /// The largest useful size.
     useful: u16,
     /// The longest that is sent.
     limit: u16,
     /// The shortest that is known, or believed, not to pass; more than `useful` if none is.
     too_long: u16,
-    /// Of the last question.
+    /// The number of the last probe.
     number: u32,
-    /// Answers to questions before this one are about another path.
+    /// Replies to earlier probes refer to another path.
     since: u32,
     /// When a datagram as long as the limit passed last.
     confirmed: Option<Instant>,
-    /// What is being asked; nothing while it rests.
+    /// The probe in progress; `None` while idle.
     probing: Option<Probing>,
     /// When longer ones are tried again, if any are of use.
     raise_at: Option<Instant>,
-    /// How long it is from one such try to the next.
+    /// The interval between such attempts.
     raise_interval: Duration,
 }
 
-/// Does this size pass? Asked so many times more, next then.
+/// A size being probed, the attempts left, and when the next is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Probing {
     size: u16,
@@ -56,17 +56,17 @@ struct Probing {
     due: Instant,
 }
 
-/// What is known of short datagrams, by heartbeats.
+/// What heartbeats show about the path.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reachability {
-    /// Time to the peer and back, once known.
+    /// The round-trip time, once known.
     pub(crate) rtt: Option<Duration>,
-    /// Whether they come through these days. If not, it says nothing that long ones do not.
+    /// Whether heartbeats currently get through. If not, a lost probe says nothing about its size.
     pub(crate) reliable: bool,
 }
 
 impl PathMtu {
-    /// For frames of a network with this MTU. The first question is due at once.
+    /// For frames of a network with this MTU. The first probe is due at once.
     pub(crate) fn new(mtu: u16, now: Instant) -> Self {
         let useful = mtu
             .saturating_add(OVERHEAD_PER_FRAME + VLAN_TAGS)
@@ -86,7 +86,7 @@ impl PathMtu {
         path
     }
 
-    /// Nothing is known any more: the peer is somewhere else.
+    /// Starts over, because the peer's address has changed.
     pub(crate) fn begin(&mut self, now: Instant) {
         self.limit = BASE_SIZE;
         self.since = self.number.wrapping_add(1);
@@ -100,14 +100,13 @@ impl PathMtu {
         self.limit
     }
 
-    /// The largest packet that goes in one datagram: what is known of the path's MTU, as far as the
-    /// network's own.
+    /// The largest packet that fits one datagram: the known path MTU, capped at the network's MTU.
     pub(crate) fn mtu(&self) -> u16 {
         (self.limit - OVERHEAD_PER_FRAME).min(self.useful - OVERHEAD_PER_FRAME - VLAN_TAGS)
     }
 
-    /// Frames were sent to the peer in the last moments, and something came from there or, as when all of
-    /// them are swallowed, nothing did.
+    /// Frames were recently sent to the peer. `heard` says whether anything came back; nothing does if
+    /// the path drops them all.
     pub(crate) fn handle_traffic(&mut self, heard: bool, now: Instant) {
         let good_for = if heard {
             CONFIRMED_LIFETIME
@@ -115,13 +114,13 @@ impl PathMtu {
             CONFIRMED_LIFETIME_UNHEARD
         };
         let old = self.confirmed.is_none_or(|at| now >= at + good_for);
-        // Below the least there is nothing to fall back to.
+        // There is nothing to fall back to below the base size.
         if self.probing.is_none() && old && self.limit > BASE_SIZE {
             self.probe(self.limit, MAX_CONFIRMATIONS, now);
         }
     }
 
-    /// An answer to one of our questions came.
+    /// Handles a reply to one of our probes.
     pub(crate) fn handle_answer(&mut self, answer: Probe, now: Instant) {
         let asked = self.number.wrapping_sub(self.since);
         let ours = answer.number.wrapping_sub(self.since) <= asked && asked < u32::MAX / 2;
@@ -154,7 +153,7 @@ impl PathMtu {
         }
     }
 
-    /// The question that is due, if one is.
+    /// The probe that is due, if any.
     pub(crate) fn handle_timeout(
         &mut self,
         reachability: Reachability,
@@ -189,7 +188,7 @@ impl PathMtu {
         self.probing.map(|probing| probing.due).or(self.raise_at)
     }
 
-    /// A question was asked as often as it may be.
+    /// A probe has used up its attempts.
     fn is_lost(&mut self, size: u16, now: Instant) {
         if size > self.limit {
             self.too_long = size;
@@ -199,7 +198,7 @@ impl PathMtu {
         }
     }
 
-    /// Tries all that is of use.
+    /// Probes up to the largest useful size again.
     fn raise(&mut self, now: Instant) {
         self.too_long = self.useful + 1;
         (self.probing, self.raise_at) = (None, None);
@@ -208,7 +207,7 @@ impl PathMtu {
         }
     }
 
-    /// Goes on between what passes and what does not.
+    /// Continues the search between the sizes known to pass and to fail.
     fn search(&mut self, now: Instant) {
         (self.probing, self.raise_at) = (None, None);
         if self.limit == self.useful {
@@ -235,7 +234,7 @@ impl PathMtu {
 const BASE_SIZE: u16 = 576 - 20 - 8;
 /// The longest datagram over IPv4.
 const MAX_SIZE: u16 = u16::MAX - 20 - 8;
-/// What a datagram has around the packet in an untagged frame.
+/// The datagram overhead around the packet in an untagged frame.
 const OVERHEAD_PER_FRAME: u16 = (ETHERNET_HEADER + MAX_FRAME_HEADER + OVERHEAD) as u16;
 /// Two tags, which no MTU counts.
 const VLAN_TAGS: u16 = 8;

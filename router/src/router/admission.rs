@@ -29,18 +29,18 @@ use super::teardown::{End, InheritedState};
 enum Verdict {
     Admit,
     Refuse(Refusal),
-    /// Takes the place of this one.
+    /// Replaces this connection.
     Replace(ConnId),
-    /// Another peer's connection, which is of less use, goes for it.
+    /// Evicts this less useful connection to another peer.
     Evict(ConnId),
-    /// Unless this one lives.
+    /// Admitted unless this connection proves alive.
     Contest(ConnId),
     /// The other side decides between it and this one.
     Standby(ConnId),
 }
 
 impl Router {
-    /// The other side has said who it is.
+    /// Handles the other side's `Hello`.
     pub(super) fn meet(&mut self, conn: ConnId, hello: Hello, now: Instant) {
         if hello.port == 0 {
             return self.not_due(conn, "hello without a port", now);
@@ -55,7 +55,7 @@ impl Router {
         self.admit(conn, now);
     }
 
-    /// Decides about a connection; again when what it waited for is gone.
+    /// Decides whether to admit a connection; called again when the one it waited for is gone.
     pub(super) fn admit(&mut self, conn: ConnId, now: Instant) {
         let link = self.conns.links.get(&conn);
         let Some(verdict) = link.and_then(|link| self.judge(conn, link)) else {
@@ -83,18 +83,18 @@ impl Router {
         }
     }
 
-    /// The connection `conn` becomes its peer's in place of `old`, which is told to go.
+    /// Makes `conn` the peer's connection in place of `old`, which is refused.
     pub(super) fn replace(&mut self, old: ConnId, conn: ConnId, now: Instant) {
         let up = self.conns.links.up(old);
         let before = up.map(InheritedState::of).unwrap_or_default();
-        // Not named as its peer's any more, so its end is not the peer's.
+        // Unlisted first, so that closing it does not disconnect the peer.
         self.conns.peers.retain(|_, held| *held != old);
         self.install(conn, before, now);
         let text = "another connection between the two was kept";
         self.refuse(old, RefusalReason::Duplicate, text, now);
     }
 
-    /// The peer of a connection has shown that it lives: that settles who else may be it.
+    /// The peer of a connection has proved alive, which settles any contest for it.
     pub(super) fn sign_of_life(&mut self, held: ConnId, now: Instant) {
         let up = self.conns.links.up_mut(held);
         if !up.is_some_and(|up| std::mem::take(&mut up.challenged)) {
@@ -121,7 +121,7 @@ impl Router {
         }
     }
 
-    /// Connections whose fate hangs on this one.
+    /// Connections that wait for a decision on this one.
     pub(super) fn waiting_for(&self, over: ConnId) -> Vec<ConnId> {
         let links = self.conns.links.iter();
         links
@@ -174,9 +174,9 @@ impl Router {
     /// Two connections with the same run of a peer.
     ///
     /// The side with the smaller key keeps one that is established, else the one it dialled itself,
-    /// else the first one. The other side follows: it goes over to the newcomer when the first word
-    /// comes that way, except where the first side would keep the older one anyhow. There words may
-    /// come from before it saw the older one, so only that one's silence counts.
+    /// else the first one. The other side follows: it switches to the new one when the first
+    /// message arrives on it, except where the first side would keep the older one anyhow. In that
+    /// case messages may date from before it saw the older one, so only that one's silence counts.
     fn choose(
         &self,
         link: &Link,
@@ -216,7 +216,7 @@ impl Router {
         Err(Refusal::new(RefusalReason::NameClash, text))
     }
 
-    /// What seals the frames of a connection: a cipher that both ends take.
+    /// The cipher for a connection's frames: one that both ends support.
     fn cipher(&self, conn: ConnId, hello: &Hello) -> Result<Suite, Refusal> {
         let link = self.conns.links.get(&conn);
         let listed = link.map(|link| link.ciphers.as_slice());
@@ -232,7 +232,7 @@ impl Router {
         })
     }
 
-    /// Pools of both must be the same or apart; what only one has, the other joins.
+    /// The two peers' pools must be identical or disjoint; a pool that only one has is joined by the other.
     fn check_pools(&self, hello: &Hello) -> Result<(), Refusal> {
         let clash = |ours: &str, theirs: &str| {
             let both = ours.parse::<Cidr>().ok().zip(theirs.parse().ok());
@@ -275,7 +275,7 @@ impl Router {
         self.set_stage(conn, Stage::Contest { over, deadline });
     }
 
-    /// Makes a connection its peer's.
+    /// Makes a connection the active one for its peer.
     pub(super) fn install(&mut self, conn: ConnId, before: InheritedState, now: Instant) {
         let link = self.conns.links.get(&conn);
         let Some(hello) = link.and_then(|link| link.hello.clone()) else {
@@ -337,7 +337,7 @@ fn clone_of(other: SocketAddr) -> Refusal {
     Refusal::new(RefusalReason::Clone, text)
 }
 
-/// Which of two runs of a peer goes before the other: start time, then number.
+/// The precedence of a peer's runs: by start time, then by number.
 fn run_of(link: &Link) -> (Option<u64>, Option<PeerUid>) {
     let hello = link.hello.as_ref();
     (

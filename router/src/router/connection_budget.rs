@@ -21,7 +21,7 @@ use super::Router;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Slot {
     Free,
-    /// If this one makes way.
+    /// Only if this connection is dropped.
     InPlaceOf(ConnId),
     None,
 }
@@ -37,7 +37,7 @@ impl Router {
         }
     }
 
-    /// There may be so many connections from here on; 0 for no limit. Some of those that are too many end by and by.
+    /// Sets the connection limit; 0 for no limit. Some of the excess connections are closed gradually.
     pub fn set_conn_limit(&mut self, limit: usize, now: Instant) {
         self.config.conn_limit = limit;
         self.selection.set_limit(limit, now);

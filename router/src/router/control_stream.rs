@@ -36,7 +36,7 @@ impl Router {
         self.transmit(conn, now);
     }
 
-    /// Takes what a connection has received, one thing after the other.
+    /// Processes what a connection has received, in order.
     pub(super) fn read(&mut self, conn: ConnId, now: Instant) {
         while let Some(link) = self.conns.links.get_mut(&conn) {
             if link.is_held() {
@@ -80,7 +80,7 @@ impl Router {
         }
     }
 
-    /// Says who we are, once.
+    /// Sends our `Hello`, once.
     pub(super) fn greet(&mut self, conn: ConnId, now: Instant) {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;

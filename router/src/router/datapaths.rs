@@ -1,5 +1,5 @@
-//! The fast datapath of every peer: tells each machine what its connection is like, and does what it
-//! wants done.
+//! The fast datapaths of all peers: feeds connection state to each state machine and carries out its
+//! effects.
 
 use std::time::Instant;
 
@@ -13,8 +13,8 @@ use crate::{ConnId, Event, FastDatapathEvent};
 use super::Router;
 
 impl Router {
-    /// Our kernel takes frames by VXLAN at this port, or why it cannot; as long as nothing was said
-    /// it does not.
+    /// Sets our kernel's VXLAN port, or the reason why there is none. Until this is called there is
+    /// none.
     pub fn set_fast_datapath(&mut self, support: Result<u16, String>, now: Instant) {
         if self.fast_datapath_support != support {
             self.fast_datapath_support = support;
@@ -25,8 +25,8 @@ impl Router {
         }
     }
 
-    /// Frames may go in clear over these subnets from here on. A connection says at its start whether its end trusts the
-    /// network between them, so one for which that has changed is made anew.
+    /// Sets the subnets over which frames may go in clear. Trust is announced at the start of a connection, so any
+    /// connection whose trust changes is re-established.
     pub fn set_trusted(&mut self, trusted: Vec<Cidr>, now: Instant) {
         let before = std::mem::replace(&mut self.config.trusted, trusted);
         let is_in = |subnets: &[Cidr], ip| subnets.iter().any(|subnet| subnet.contains(ip));
@@ -40,7 +40,7 @@ impl Router {
         self.finish(now);
     }
 
-    /// A frame of the ethertype of probes has come to our bridge; from whom, it shows only by itself.
+    /// Our bridge received a frame with the probe ethertype; only the frame itself identifies the sender.
     pub fn handle_vxlan_probe(&mut self, frame: &[u8], now: Instant) {
         let Ok((probe, tag)) = VxlanProbe::parse(frame) else {
             return;
@@ -58,10 +58,10 @@ impl Router {
         datapath.unwrap_or(DatapathStatus::Sealed(None))
     }
 
-    /// What a peer's connection is like may have changed.
+    /// The conditions of a peer's connection may have changed.
     pub(super) fn update_datapath(&mut self, conn: ConnId, now: Instant) {
         let link = self.conns.links.get(&conn);
-        // A relayed one has no words for it.
+        // A relayed connection carries no fast datapath messages.
         let Some(link) = link.filter(|_| !self.conns.relays.contains(conn)) else {
             return;
         };
@@ -99,7 +99,7 @@ impl Router {
         }
     }
 
-    /// The peer has no connection any more; `broke` if nobody meant that.
+    /// The peer has disconnected; `broke` if that was unintended.
     pub(super) fn datapath_gone(&mut self, peer: PeerName, broke: bool, now: Instant) {
         if let Some(datapath) = self.datapaths.get_mut(&peer) {
             datapath.handle_disconnected(broke, now);

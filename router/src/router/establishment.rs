@@ -4,8 +4,8 @@
 //!   Connected ─▶ Key ⇄ Key ─▶ UDP heartbeat answered ─▶ rings equal ─▶ Ready ⇄ Ready ─▶ Established
 //! ```
 //!
-//! Losing the heartbeat for a while takes `Ready` back, so that frames go another way; losing it for
-//! longer ends the connection. Beside the heartbeat it is found out how long datagrams may be.
+//! Losing heartbeats briefly revokes `Ready`, so that frames take another route; losing them for
+//! longer ends the connection. Path MTU discovery runs alongside the heartbeats.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -23,7 +23,7 @@ use super::teardown::End;
 use super::{Router, relayed_control};
 
 impl Router {
-    /// A message from the other side of a connection that is greeted.
+    /// Handles a message on a connection that is past `Hello`.
     pub(super) fn take_message(&mut self, conn: ConnId, message: Control, now: Instant) {
         // The other side decides between two connections by going on with one of them.
         let over = self.conns.links.get(&conn).and_then(Link::waits_for);
@@ -58,7 +58,7 @@ impl Router {
         }
     }
 
-    /// Makes a key to receive with and tells it to the peer.
+    /// Generates a receiving key and sends it to the peer.
     pub(super) fn offer_key(&mut self, conn: ConnId, now: Instant) {
         let Some(mut link) = self.conns.links.remove(&conn) else {
             return;
@@ -103,7 +103,7 @@ impl Router {
         self.update_datapath(conn, now);
     }
 
-    /// Has a neighbour asked now whether it is there. To be called twice a second for one whose end must be noticed soon.
+    /// Checks a neighbour's liveness now. Call it twice a second for one whose failure must be detected quickly.
     pub fn watch_closely(&mut self, peer: PeerName, now: Instant) {
         let is_it = |link: &Link| link.up().is_some() && link.name() == Some(peer);
         let found = self.conns.links.iter().find(|(_, link)| is_it(link));
@@ -115,7 +115,7 @@ impl Router {
         self.finish(now);
     }
 
-    /// Lets something happen to what is known of a path, and tells if the limit is another one then.
+    /// Updates a path's MTU state, and emits an event if the limit changes.
     pub(super) fn on_path(&mut self, conn: ConnId, happen: impl FnOnce(&mut PathMtu)) {
         let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
             return;
@@ -142,7 +142,7 @@ impl Router {
         }
     }
 
-    /// What is due on one connection.
+    /// Handles the timers of one connection.
     pub(super) fn link_timeout(&mut self, conn: ConnId, now: Instant) {
         let Some(link) = self.conns.links.get(&conn) else {
             return;
@@ -205,7 +205,7 @@ impl Router {
         self.update_ready(conn, now);
     }
 
-    /// Asks what is to be asked over UDP: whether datagrams come through, and how long they may be.
+    /// Sends the heartbeats and path MTU probes that are due.
     fn ask(&mut self, conn: ConnId, now: Instant) {
         let up = self.conns.links.up_mut(conn);
         let Some(up) = up.filter(|up| up.keys.can_send()) else {
@@ -218,7 +218,7 @@ impl Router {
                 .push_back(Event::SendHeartbeat { conn, heartbeat });
             self.punch(conn, heartbeat);
         }
-        // Where a member says that its peer is there may be somebody else, who is to get no long datagrams.
+        // A member may give a third party's address for its peer, which must not be sent long datagrams.
         let mut probe = None;
         if is_there {
             self.on_path(conn, |path| probe = path.handle_timeout(reachability, now));

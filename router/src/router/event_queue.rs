@@ -1,7 +1,7 @@
-//! What the node is to do, in an order that bounds what waits for neighbours.
+//! Events for the node, in an order that bounds the data queued for neighbours.
 //!
-//! Bytes for neighbours overtake what neighbours say. So the answer to one message is in the queue of its stream, which is
-//! bounded, before the next message is looked at: however much somebody asks in one go, little waits here.
+//! Outgoing bytes overtake incoming messages. So the reply to one message enters its stream's bounded queue before the
+//! next message is handled, and little waits here however many requests arrive at once.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Messages between machines of two peers that need not be neighbours.
+//! Messages between the state machines of two peers, which need not be neighbours.
 //!
 //! A message goes over the connection with its destination if there is one, established or not, else along the
 //! control routes. Invariant: each relay decrements its hop limit, so that differing views of the mesh can lose a
@@ -18,10 +18,10 @@ use super::Router;
 /// A message cannot be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum SendError {
-    /// No chain of connections leads there.
+    /// There is no route to the peer.
     #[error("no route to peer {0}")]
     NoRoute(PeerName),
-    /// Much has gone that way in the last moments.
+    /// The rate limit of that route is exceeded.
     #[error("too many messages go to peer {0}")]
     Busy(PeerName),
     /// It is longer than a control message may be.
@@ -30,10 +30,10 @@ pub enum SendError {
 }
 
 impl Router {
-    /// Sends a message to a machine of the same kind at another peer. It may be lost on the way.
+    /// Sends a message to the same kind of state machine on another peer. Delivery is not guaranteed.
     ///
     /// # Errors
-    /// The peer cannot be reached, much goes there already, or the message is too long.
+    /// The peer cannot be reached, the rate limit is exceeded, or the message is too long.
     pub fn send(&mut self, to: PeerName, body: Vec<u8>, now: Instant) -> Result<(), SendError> {
         let conn = self.way_to(to).ok_or(SendError::NoRoute(to))?;
         match self.has_room(conn, body.len(), now) {
@@ -42,7 +42,7 @@ impl Router {
         }
     }
 
-    /// The same for a message that has to get there, however much goes that way.
+    /// The same for an essential message, which is sent however busy the route is.
     ///
     /// # Errors
     /// The peer cannot be reached, or the message is too long.
@@ -98,8 +98,8 @@ impl Router {
             let (from, body) = (routed.source, routed.body);
             return self.events.push_back(Event::Message { from, body });
         }
-        // One of our own that came back, one too old, one to nowhere: whoever waits for an answer
-        // must have a deadline anyway.
+        // Looped, expired and unroutable messages are dropped: a sender that waits for a reply
+        // needs a deadline anyway.
         if let Some(onward) = self.onward(from, routed.source, routed.destination)
             && let Some(hops) = routed.hops.checked_sub(1)
             && self.has_room(onward, routed.body.len(), now)
@@ -108,8 +108,8 @@ impl Router {
         }
     }
 
-    /// Whether one more message with so many bytes may go over a connection. Who the sender of a message is, is not proven, so
-    /// it is the connection that has an allowance: nobody can have others fill the queue of a third peer.
+    /// Whether a connection's rate limit allows another message of this size. Senders are not authenticated, so the
+    /// limit is per connection: no peer can make others fill a third peer's queue.
     fn has_room(&mut self, conn: ConnId, bytes: usize, now: Instant) -> bool {
         let up = self.conns.links.up_mut(conn);
         let has_room = up.is_some_and(|up| up.messages.take(bytes, now));
@@ -130,5 +130,5 @@ impl Router {
     }
 }
 
-/// What is left of the longest control message beside the fields of a routed one.
+/// The longest control message, less the fields of a routed message.
 const MAX_BODY: usize = MAX_CONTROL - 14;

@@ -7,12 +7,12 @@
 //! * `admission.rs`: who may be a peer's connection; refusals, clones, duplicates.
 //! * `connection_budget.rs`: who is worth a connection when there are too many for all.
 //! * `establishment.rs`: a connection that is up: keys, heartbeats, readiness, time.
-//! * `teardown.rs`: how a connection ends, and who is told.
-//! * `event_queue.rs`: in which order the node is told what to do.
+//! * `teardown.rs`: how a connection ends, and who is notified.
+//! * `event_queue.rs`: the order in which events reach the node.
 //! * `datapaths.rs`: which peers the kernel carries frames to.
 //! * `messages.rs`: messages to peers further away.
 //! * `relayed_control.rs`: control connections that go over peers in between.
-//! * `report.rs`: what people see.
+//! * `report.rs`: status reports.
 //!
 //! Invariants, checked by `check` in tests: `peers` names exactly the connections that are `Up`, each
 //! under its peer's name; no session number is used twice.
@@ -95,11 +95,11 @@ pub struct Router {
     relayed_dropped: u64,
     /// What to publish of our connections may differ from what was published.
     links_changed: bool,
-    /// [`Router::shutdown`] was called: nobody is dialled or let in any more.
+    /// [`Router::shutdown`] was called: no more connections are dialled or accepted.
     stopping: bool,
 }
 
-/// Every connection there is, by how far it is.
+/// All connections, by stage.
 #[derive(Debug, Default)]
 struct Conns {
     last: u64,
@@ -110,7 +110,7 @@ struct Conns {
     peers: BTreeMap<PeerName, ConnId>,
     /// Those of `links` and `lingering` whose bytes go over other peers.
     relays: Relays,
-    /// Told why they end; closed when the other side does so, or then.
+    /// Refused connections; closed when the other side closes, or at their deadline.
     lingering: BTreeMap<ConnId, Lingering>,
     /// Released from waiting, with bytes to be read.
     released: Vec<ConnId>,
@@ -119,11 +119,11 @@ struct Conns {
 #[derive(Debug)]
 struct Lingering {
     until: Instant,
-    /// The address whose place among the unfinished it still takes.
+    /// The address whose handshake slot it still occupies.
     place: Option<IpAddr>,
 }
 
-/// What we bring to handshakes while these passwords let a peer in.
+/// Our handshake credentials for these passwords.
 fn credentials(config: &Config, psks: Vec<Psk>) -> Credentials {
     Credentials {
         identity: config.identity.clone(),
@@ -162,13 +162,13 @@ impl Router {
         }
     }
 
-    /// From here on these passwords let a peer in; connections that are there stay.
+    /// Sets the accepted passwords; existing connections stay.
     pub fn set_passwords(&mut self, psks: Vec<Psk>) {
         self.credentials = Arc::new(credentials(&self.config, psks));
     }
 
-    /// Mixes fresh randomness into the source of all keys to come. To be called often: a virtual machine that is put
-    /// back with its memory would make the keys again that it made then.
+    /// Mixes fresh randomness into the source of all future keys. To be called often: a virtual machine restored
+    /// from a memory snapshot would otherwise generate the same keys again.
     pub fn stir(&mut self, fresh: [u8; 32]) {
         let mut seed = Zeroizing::new([0; 32]);
         self.rng.fill_bytes(&mut *seed);
@@ -211,7 +211,7 @@ impl Router {
         self.handshakes.turned_away
     }
 
-    /// Whether so many came within the last minute that some were closed for others.
+    /// Whether connections were closed within the last minute to make room for others.
     pub fn is_crowded(&self, now: Instant) -> bool {
         let since = |at| now.saturating_duration_since(at);
         let crowded = self.handshakes.crowded.map(since);
@@ -221,7 +221,7 @@ impl Router {
     /// Bytes came over a control connection.
     pub fn handle_bytes(&mut self, conn: ConnId, bytes: &[u8], now: Instant) {
         let Some(link) = self.conns.links.get_mut(&conn) else {
-            // It is lingering, or was closed with these on their way.
+            // The connection is lingering, or was closed while these bytes were in flight.
             return;
         };
         match link.push(bytes) {
@@ -241,7 +241,7 @@ impl Router {
     }
 
     /// The data plane has opened a heartbeat that came over a session of this connection, and has answered
-    /// it if it was a question.
+    /// it if it was a request.
     pub fn handle_heartbeat(
         &mut self,
         conn: ConnId,
@@ -259,14 +259,13 @@ impl Router {
         self.finish(now);
     }
 
-    /// The kernel would not send a datagram of so many bytes to this connection's peer.
+    /// The kernel refused to send a datagram of this size to this connection's peer.
     pub fn handle_too_long(&mut self, conn: ConnId, size: u16, now: Instant) {
         self.on_path(conn, |path| path.handle_too_long(size, now));
         self.finish(now);
     }
 
-    /// Frames were sent to this connection's peer in the last moments, and something came from there, or
-    /// nothing did.
+    /// Frames were recently sent to this connection's peer; `heard` says whether anything came back.
     pub fn handle_traffic(&mut self, conn: ConnId, heard: bool, now: Instant) {
         if let Some(up) = self.conns.links.up_mut(conn) {
             up.path.handle_traffic(heard, now);
@@ -286,7 +285,7 @@ impl Router {
         self.finish(now);
     }
 
-    /// Gossip tells what connections a peer says it has.
+    /// Handles the connections that a peer has published by gossip.
     pub fn handle_links(
         &mut self,
         peer: PeerName,
@@ -298,7 +297,7 @@ impl Router {
         }
     }
 
-    /// Whom we should be connected with may be others now.
+    /// The set of peers to connect to may have changed.
     fn peers_changed(&mut self, now: Instant) {
         let peers = self.mesh.topology().count();
         self.selection.peers_changed(peers, now);
@@ -327,7 +326,7 @@ impl Router {
         self.finish(now);
     }
 
-    /// Tells all peers that we stop, and closes all connections. Targets are kept as they are.
+    /// Notifies all peers that we are stopping, and closes all connections. Targets are kept.
     pub fn shutdown(&mut self, now: Instant) {
         self.stopping = true;
         self.refuse_all(RefusalReason::Stopping, "weft is being stopped there", now);
@@ -381,7 +380,7 @@ impl Router {
         timers.into_iter().flatten().min_by_key(|(at, _)| *at)
     }
 
-    /// The next thing to do, until there is none.
+    /// The next event, if any.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
@@ -391,7 +390,7 @@ impl Router {
         self.mesh.routes()
     }
 
-    /// What all peers say of their connections.
+    /// The connections that all peers have published.
     pub fn topology(&self) -> &Topology {
         self.mesh.topology()
     }
@@ -413,7 +412,7 @@ impl Router {
         direct.map(|(peer, _)| *peer).collect()
     }
 
-    /// What to publish of our connections: relayed ones are some only when frames may flow.
+    /// The connections to publish; relayed ones count only while frames may flow.
     pub fn own_links(&self) -> BTreeMap<PeerName, LinkState> {
         let state = |conn: &ConnId| LinkState {
             established: self.conns.links.get(conn).is_some_and(Link::is_established),
@@ -426,7 +425,7 @@ impl Router {
             .collect()
     }
 
-    /// The last thing each `handle_*` does: reads on where a wait has ended, until nothing is left.
+    /// Ends each `handle_*`: resumes reading on released connections until none is left.
     fn finish(&mut self, now: Instant) {
         while let Some(conn) = self.conns.released.pop() {
             self.read(conn, now);

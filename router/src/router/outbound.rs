@@ -1,4 +1,4 @@
-//! Whom to dial: targets we were told, and peers gossip tells of.
+//! Outbound connections: to configured targets, and to peers learned through gossip.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::{ConnId, Event, Target, TargetState, TargetStatus};
 use super::connection_budget::Slot;
 use super::{Conns, Router, report};
 
-/// What gossip tells about where a peer may be dialled.
+/// A peer's addresses, as learned through gossip.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerInfo {
     /// TCP addresses it may listen at; the first 16 count.
@@ -34,8 +34,8 @@ impl Router {
         self.discovery.forget_ours();
     }
 
-    /// Connects to these targets from here on, at once for those that wait for their next try. With
-    /// `replace` all other targets are forgotten.
+    /// Adds these targets, and dials at once any that are waiting to retry. With `replace`, all
+    /// other targets are forgotten.
     pub fn connect(&mut self, targets: &[Target], replace: bool, now: Instant) {
         let added = self.targets.add(targets, now);
         let dropped = replace && self.keep_targets(|target| targets.contains(target), now);
@@ -45,7 +45,7 @@ impl Router {
         self.dial_due(now);
     }
 
-    /// Does not dial these targets any more; a connection that is there stays.
+    /// Stops dialling these targets; existing connections stay.
     pub fn forget(&mut self, targets: &[Target], now: Instant) {
         if self.keep_targets(|target| !targets.contains(target), now) {
             self.events.push_back(Event::TargetsChanged);
@@ -61,14 +61,14 @@ impl Router {
         }
     }
 
-    /// [`Event::Dial`] has led to nothing.
+    /// [`Event::Dial`] has failed.
     pub fn handle_dial_failed(&mut self, conn: ConnId, why: String, now: Instant) {
         if let Some(origin) = self.conns.dials.remove(&conn) {
             self.dial_ended(&origin, conn, &Ended::because(why), now);
         }
     }
 
-    /// Gossip tells where a peer may be dialled.
+    /// Handles a peer's addresses from gossip.
     pub fn handle_peer_info(&mut self, peer: PeerName, info: PeerInfo, now: Instant) {
         if self.config.discovery {
             let connected = self.conns.peers.get(&peer).copied();
@@ -83,7 +83,7 @@ impl Router {
         self.discovery.left_out()
     }
 
-    /// Targets we were told, those of discovery not among them.
+    /// The configured targets, excluding discovered peers.
     pub fn targets(&self) -> Vec<TargetStatus> {
         self.targets.statuses()
     }
@@ -163,7 +163,7 @@ impl Router {
         dropped
     }
 
-    /// The dial, or the connection it made, is of no interest any more unless it is its peer's.
+    /// Abandons a dial, or its connection unless that is the peer's active one.
     pub(super) fn abandon(&mut self, conn: ConnId, now: Instant) {
         if self.conns.dials.remove(&conn).is_some() {
             self.events.push_back(Event::Close { conn });
@@ -174,7 +174,7 @@ impl Router {
         }
     }
 
-    /// A dial has ended, or the connection it made has before that became its peer's.
+    /// A dial has ended, or its connection has ended before becoming the peer's active one.
     pub(super) fn dial_ended(
         &mut self,
         origin: &Origin,

@@ -33,7 +33,7 @@ impl Router {
         self.relayed_dropped
     }
 
-    /// The neighbour a relayed connection goes over, if it is one and there is a way now.
+    /// The neighbour a relayed connection goes over, if it is one and there is a route now.
     pub(super) fn relayed_via(&self, conn: ConnId) -> Option<(PeerName, Nickname)> {
         let way = self.way_to(self.conns.relays.peer(conn)?)?;
         self.conns.links.get(&way)?.peer()
@@ -90,7 +90,7 @@ impl Router {
                 let why = "the other side closed the connection".to_owned();
                 self.end(conn, End::Closed(why), now);
             }
-            // The peer has an end of something that is over here, or was before we were started anew.
+            // The peer still holds a connection that has ended here, or that predates our restart.
             (Part::Bytes(_), None) => self.send_part(relay, Part::End, now),
             (Part::Open(_), _) | (Part::End, None) => {}
         }
@@ -98,10 +98,10 @@ impl Router {
 
     fn take_relayed_bytes(&mut self, conn: ConnId, bytes: &[u8], now: Instant) {
         match self.conns.links.get_mut(&conn).map(|link| link.push(bytes)) {
-            // Read when the message this came in is dealt with.
+            // Read after the enclosing message has been handled.
             Some(Ok(())) => self.conns.released.push(conn),
             Some(Err(error)) => self.end(conn, End::Broken(error), now),
-            // Told why it ends.
+            // Already refused.
             None => {}
         }
     }
@@ -220,7 +220,7 @@ impl Router {
         }
     }
 
-    /// Tells the node of the connection. If it is relayed, a direct one is still looked for.
+    /// Reports the connection to the node. If it is relayed, we keep trying for a direct one.
     pub(super) fn announce(&mut self, conn: ConnId, hello: Hello, now: Instant) {
         let peer = hello.name;
         if self.conns.relays.contains(conn) {
@@ -245,7 +245,7 @@ pub(super) fn in_vain(to: SocketAddr) -> Refusal {
     Refusal::new(RefusalReason::NoHeartbeat, text)
 }
 
-/// Inbound relayed connections in their handshake: in all, and by way of one neighbour.
+/// The most inbound relayed handshakes: in total, and through one neighbour.
 const MAX_UNFINISHED: usize = 32;
 const MAX_EACH: usize = 8;
 /// How many heartbeats go to all addresses of a peer: both ends must send at the same time.

@@ -1,4 +1,4 @@
-//! What people see of the connections: those there are, those wished for, those that failed.
+//! Status reports on connections: existing, wanted and failed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ impl Router {
         let dials = self.conns.dials.values();
         all.extend(dials.filter_map(|origin| self.of_dial(origin)));
         all.extend(self.targets.statuses().iter().filter_map(of_target));
-        // What is relayed goes on being dialled, and shows already.
+        // Relayed peers are still dialled, and are listed already.
         let discovered = self.discovery.failing();
         let discovered = discovered.filter(|(to, _)| !self.conns.peers.contains_key(&to.peer));
         all.extend(discovered.filter_map(of_discovered));
@@ -36,8 +36,8 @@ impl Router {
         all
     }
 
-    /// What to publish of our connections, of those that are established, or were, or are a second old. A peer
-    /// that dialled us can be dialled at the port it says it listens on, which `listens` knows.
+    /// The connections to publish: those that are or were established, or are a second old. A peer that
+    /// dialled us can be dialled at the port it says it listens on, which `listens` knows.
     pub fn published_links(
         &self,
         listens: impl Fn(PeerName) -> Option<u16>,
@@ -106,7 +106,7 @@ impl Router {
         }
     }
 
-    /// Says of a relayed connection over whom it goes.
+    /// Names the neighbour that a relayed connection goes through.
     fn over_others(&self, conn: ConnId, waits_for: String) -> String {
         if !self.conns.relays.contains(conn) {
             return waits_for;

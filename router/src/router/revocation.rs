@@ -1,8 +1,8 @@
 //! Shutting out peers that know the password.
 //!
-//! A peer can make itself any number of keys, so refusing one key or name keeps nobody out. What does is another
-//! password, which goes to those that stay and to nobody else. For that a peer must know of each connection who is at its
-//! other end: by a name that is made from the key of the handshake.
+//! A peer can generate any number of keys, so refusing one key or name keeps nobody out. Only a new password does, sent
+//! to the remaining peers alone. That requires knowing for certain who is at the other end of each connection: its name
+//! must be derived from its handshake key.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -26,7 +26,7 @@ impl Router {
         let mut ended: Vec<(bool, ConnId)> = ended
             .map(|(conn, link)| (link.up().is_some(), *conn))
             .collect();
-        // Those that wait to take the place of another one go before it.
+        // Connections waiting to replace another one are ended first.
         ended.sort_unstable();
         for (_, conn) in ended {
             let text = "the network has another password, which this host was not told";
@@ -35,7 +35,7 @@ impl Router {
         self.finish(now);
     }
 
-    /// Does not dial peers any more that were given as targets.
+    /// Stops dialling these peers as targets.
     pub fn forget_peers(&mut self, peers: &BTreeSet<PeerName>, now: Instant) {
         let targets = self.targets().into_iter();
         let theirs = targets.filter(|status| status.peer.is_some_and(|peer| peers.contains(&peer)));
@@ -43,8 +43,8 @@ impl Router {
         self.forget(&theirs, now);
     }
 
-    /// This peer and its neighbours, as far as their names are not made from their keys: [`Self::keep_only`] ends
-    /// connections with them.
+    /// Those among this peer and its neighbours whose names are not derived from their keys: [`Self::keep_only`]
+    /// ends connections with them.
     pub fn unproven(&self) -> BTreeSet<PeerName> {
         let us = self.config.name;
         let ours = (self.config.identity.peer_name() != us).then_some(us);

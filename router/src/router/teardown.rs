@@ -1,4 +1,4 @@
-//! How connections end: what is remembered, who comes next, who is told.
+//! Connection teardown: what is recorded, which connection takes over, and who is notified.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::{ConnId, Event};
 
 use super::{LINGER, Lingering, Router};
 
-/// Whether a connection counts among the unfinished ones that came in.
+/// Whether a connection occupies an inbound handshake slot.
 fn takes_place(link: &Link) -> bool {
     link.origin == Origin::Inbound && link.up().is_none()
 }
@@ -24,13 +24,13 @@ fn takes_place(link: &Link) -> bool {
 /// Why a connection ends.
 #[derive(Debug)]
 pub(super) enum End {
-    /// We say why.
+    /// We refuse it.
     Refuse(Refusal),
-    /// The other side has said why.
+    /// The other side refused it.
     Refused(Refusal),
-    /// What came makes no sense, or does not open.
+    /// The received data is invalid or cannot be decrypted.
     Broken(ChannelError),
-    /// The stream is gone, or we give it up without a word.
+    /// The stream closed, or we close it without sending a reason.
     Closed(String),
 }
 
@@ -59,7 +59,7 @@ impl Router {
             return;
         };
         if matches!(end, End::Broken(ChannelError::WrongPassword)) {
-            // Over others it is not the address that has tried one.
+            // On a relayed connection, the password attempt did not come from this address.
             if !self.conns.relays.contains(conn) {
                 self.handshakes.wrong_password(link.remote.ip(), now);
             }
@@ -95,7 +95,7 @@ impl Router {
         self.end(conn, End::Refuse(Refusal::new(reason, text)), now);
     }
 
-    /// Ends a connection without a word to the other end.
+    /// Ends a connection without sending a reason.
     pub(super) fn hang_up(&mut self, conn: ConnId, why: &str, now: Instant) {
         self.end(conn, End::Closed(why.to_owned()), now);
     }
@@ -121,7 +121,7 @@ impl Router {
         });
     }
 
-    /// Closes those that were told why they end long enough ago, or all.
+    /// Closes the lingering connections that `which` selects: expired ones, or all.
     pub(super) fn close_lingering(&mut self, which: impl Fn(&Lingering) -> bool, now: Instant) {
         let lingering = self.conns.lingering.iter();
         let due = lingering.filter(|(_, lingering)| which(lingering));
@@ -148,7 +148,7 @@ impl Router {
         }
     }
 
-    /// The last that is heard of a connection.
+    /// The final step in closing a connection.
     pub(super) fn close(&mut self, conn: ConnId, place: Option<IpAddr>, now: Instant) {
         if let Some(ip) = place {
             self.handshakes.finish(ip);
@@ -159,8 +159,8 @@ impl Router {
         }
     }
 
-    /// Says why, and leaves the other side some time to read it: closing at once, with bytes of it
-    /// unread, would make TCP throw our last words away.
+    /// Sends the reason, and gives the other side time to read it: closing at once with unread data
+    /// would make TCP discard our last message.
     fn farewell(
         &mut self,
         conn: ConnId,
@@ -181,8 +181,8 @@ impl Router {
             .insert(conn, Lingering { until, place });
     }
 
-    /// Keeps the reason of an inbound failure. Who went without a word before the handshake was done
-    /// (a port scan, a health check) leaves no trace, and what is no fault neither.
+    /// Records why an inbound connection failed. Clients that left silently before the handshake
+    /// finished (port scans, health checks) are not recorded, nor are endings that are not faults.
     fn remember(&mut self, link: &Link, end: &End, ended: &Ended, now: Instant) {
         let told = match end {
             End::Refuse(refusal) | End::Refused(refusal) => !is_harmless(refusal.reason),
@@ -226,7 +226,7 @@ impl Router {
         }
     }
 
-    /// A connection of the same run of the peer that only waited to be told to go on.
+    /// A standby connection to the same run of the peer.
     fn successor(&self, conn: ConnId, link: &Link) -> Option<ConnId> {
         let uid = link.hello.as_ref()?.uid;
         let same_run = |successor: &ConnId| {
@@ -252,8 +252,8 @@ impl Router {
         }
     }
 
-    /// The peer of a connection that ended because there is another one: as somebody said, or while
-    /// it waited for that to be said.
+    /// The peer of a connection that ended as a duplicate: either refused as one, or while waiting
+    /// for that decision.
     fn connected_otherwise(&self, link: &Link, end: &End) -> Option<PeerName> {
         let duplicate = match end {
             End::Refuse(refusal) | End::Refused(refusal) => {
@@ -270,7 +270,7 @@ impl Router {
     }
 }
 
-/// What a place to dial has to know of the end of its dial.
+/// Describes how a dial ended, for its schedule.
 fn describe(link: &Link, end: &End, our_key: &[u8; 32], now: Instant) -> Ended {
     let (reason, why) = match end {
         End::Refuse(refusal) => (Some(refusal.reason), in_our_words(refusal)),
@@ -299,7 +299,7 @@ fn describe(link: &Link, end: &End, our_key: &[u8; 32], now: Instant) -> Ended {
         why,
         reason,
         lived: link.up().map(|up| now.saturating_duration_since(up.since)),
-        // Words in clear can be anybody's; only the key shows that it is us.
+        // A cleartext refusal can be forged; only the key proves that we dialled ourselves.
         ourselves: reason == Some(RefusalReason::OwnAddress) && link.key.as_ref() == Some(our_key),
         at_least: if wrong_password {
             AFTER_WRONG_PASSWORD
@@ -309,7 +309,7 @@ fn describe(link: &Link, end: &End, our_key: &[u8; 32], now: Instant) -> Ended {
     }
 }
 
-/// Over others, and no datagram has come through: nothing that anybody need hear of.
+/// Whether it is relayed and no datagram has got through yet, so that it need not be reported.
 fn is_attempt(link: &Link) -> bool {
     link.up().is_some_and(|up| !up.announced)
 }

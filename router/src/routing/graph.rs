@@ -1,11 +1,11 @@
 //! The graph of links that routes may use, updated with each change that a peer publishes.
 //!
-//! A mesh of a thousand has some ten thousand connections, and while it settles a few of them come
-//! and go in every tenth of a second. So what a peer says anew is compared with what it said before, and
-//! what others have with each other is only copied along.
+//! A mesh of a thousand has some ten thousand connections, and while it settles a few of them come and
+//! go in every tenth of a second. So a peer's new links are compared with its previous ones, and the
+//! links between other peers are only copied.
 //!
-//! Invariant: however it came about, a graph is the one that [`Graph::new`] makes of the topology;
-//! everybody with the same view has the same.
+//! Invariant: whatever its history, a graph equals the one that [`Graph::new`] builds from the
+//! topology, so peers with the same view have the same graph.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use weft_wire::PeerName;
 
 use crate::routing::topology::{LinkState, MAX_PEERS, Topology};
 
-/// Says of a connection, by its state at one end, whether it counts.
+/// Decides whether a connection counts, given its state at one end.
 pub(crate) type Counts = fn(&LinkState) -> bool;
 
-/// A peer: its place among all names in order.
+/// A peer's index in the sorted list of names.
 pub(crate) type Position = u16;
 
 const _: () = assert!(MAX_PEERS < Position::MAX as usize, "each has a place");
@@ -30,7 +30,7 @@ pub(crate) struct Graph {
 }
 
 impl Graph {
-    /// Of all that a topology says.
+    /// Builds the graph of a whole topology.
     pub(crate) fn new(topology: &Topology, counts: Counts) -> Arc<Self> {
         let mut graph = Self {
             names: topology.peers().into_iter().collect(),
@@ -53,7 +53,7 @@ impl Graph {
         Arc::new(graph)
     }
 
-    /// Takes over what `name` says now. The graph is copied if somebody else holds it and that is news.
+    /// Applies the current links of `name`. The graph is copied if it is shared and they have changed.
     pub(crate) fn update(
         this: &mut Arc<Self>,
         topology: &Topology,
@@ -72,7 +72,7 @@ impl Graph {
         }
     }
 
-    /// Leaves out a peer that says nothing any more.
+    /// Removes a peer that no longer publishes links.
     pub(crate) fn forget(this: &mut Arc<Self>, name: PeerName) {
         if let Some(at) = this.position(name) {
             let graph = Arc::make_mut(this);
@@ -95,7 +95,7 @@ impl Graph {
         &self.names
     }
 
-    /// Those a peer has connections with, in order.
+    /// A peer's neighbours, in order.
     pub(crate) fn of(&self, peer: Position) -> &[Position] {
         self.neighbours.of(peer.into())
     }
@@ -113,7 +113,7 @@ impl Graph {
         }
     }
 
-    /// Those that `name` says it has a connection with, and that say so, too.
+    /// The peers that `name` lists as connected, and that list it in return.
     fn linked(
         &self,
         at: Position,
@@ -125,7 +125,7 @@ impl Graph {
         let says = topology.links(name).into_iter().flatten();
         let counting = says.filter(|(to, link)| **to != name && counts(link));
         let known = counting.filter_map(|(to, _)| Some((*to, self.position(*to)?)));
-        // Whom we have here said so before, and has not spoken since.
+        // Existing neighbours listed it before, and have not changed since.
         let both = known.filter(|(to, position)| {
             self.of(at).binary_search(position).is_ok() || of_others(*to).is_some_and(counts)
         });
@@ -158,7 +158,7 @@ impl Graph {
     }
 }
 
-/// A list for each peer, one behind the other.
+/// One list per peer, stored contiguously.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Lists {
     all: Vec<Position>,
@@ -202,7 +202,7 @@ impl Lists {
         self.ends.extend(ends.iter().map(|end| end - start + base));
     }
 
-    /// Makes place for a peer that has no connections yet.
+    /// Makes room for a peer that has no connections yet.
     fn insert(&mut self, at: Position) {
         for peer in self.all.iter_mut().filter(|peer| **peer >= at) {
             *peer += 1;

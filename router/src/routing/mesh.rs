@@ -8,14 +8,14 @@ use weft_wire::PeerName;
 use crate::routing::routes::{Graphs, Routes};
 use crate::routing::topology::{LinkState, Topology};
 
-/// What all peers say of their connections, and our routes.
+/// The connections that all peers have published, and our routes.
 #[derive(Debug)]
 pub(crate) struct Mesh {
     topology: Topology,
-    /// Those of the topology; the routes may follow from those of a moment ago.
+    /// The graphs of the current topology; the routes may lag behind.
     graphs: Graphs,
     routes: Routes,
-    /// When the routes are to be worked out anew.
+    /// When to recompute the routes.
     due: Option<Instant>,
 }
 
@@ -31,8 +31,8 @@ impl Mesh {
         }
     }
 
-    /// Our own connections; returns whether they changed, and whether the routes did. Where one is gone
-    /// routes follow at once, for they must not lead over it; and in a small mesh, where it costs nothing.
+    /// Sets our own connections; returns whether they changed, and whether the routes did. Routes are recomputed at
+    /// once if a connection is gone, since they must not use it, and in a small mesh, where that is cheap.
     pub(crate) fn set_own(
         &mut self,
         links: BTreeMap<PeerName, LinkState>,
@@ -50,7 +50,7 @@ impl Mesh {
         (true, false)
     }
 
-    /// Another peer's connections, as it tells them itself; returns whether it is a new one.
+    /// Sets the connections that another peer has published; returns whether the peer is new.
     pub(crate) fn set_links(
         &mut self,
         peer: PeerName,
@@ -110,7 +110,7 @@ impl Mesh {
 
 /// Gossip brings a change of the mesh from both its ends and in several parts.
 const COALESCE: Duration = Duration::from_millis(50);
-/// What it costs grows with the mesh, and so does how much there is to gather: at 1,000 peers 0.3 s.
+/// The cost of computing routes and the number of changes both grow with the mesh: 0.3 s at 1,000 peers.
 const COALESCE_PER_PEER: Duration = Duration::from_micros(250);
 /// In a mesh of so many peers routes are worked out in less than a millisecond.
 const SMALL: usize = 64;

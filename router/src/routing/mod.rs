@@ -1,4 +1,4 @@
-//! From what each peer says of its connections to the routes of frames and messages.
+//! Computes the routes of frames and messages from the connections that each peer publishes.
 
 pub(crate) mod graph;
 pub(crate) mod mesh;

@@ -1,4 +1,4 @@
-//! From topology to routes: the neighbour on the way to each peer, and the broadcast trees.
+//! From topology to routes: the next hop to each peer, and the broadcast trees.
 //!
 //! [`compute`] is a pure function that every peer runs by itself on its own view of the
 //! [`Topology`]. Its answers fit together because each rule in it looks only at the topology and
@@ -10,9 +10,9 @@
 //!   one hop closer to the origin. We pass frames on to those whose parent we are. While views
 //!   agree, each peer therefore gets each frame exactly once.
 //!
-//! Of several parents that would do, a peer takes the first by name, counted from the origin's own
-//! name on and around. Everybody comes to the same choice, and different origins to different ones,
-//! so that the work of relaying is shared.
+//! Among several eligible parents, a peer takes the first by name, starting at the origin's name
+//! and wrapping around. All peers make the same choice, but it differs between origins, which
+//! spreads the work of relaying.
 //!
 //! While views differ, a frame may loop or arrive twice. The hop limit and
 //! `DuplicateFilter` take care of that.
@@ -46,7 +46,7 @@ pub fn compute(topology: &Topology) -> Routes {
     Graphs::new(topology).routes(topology.us())
 }
 
-/// What frames go over, and what control messages do: mostly the same.
+/// The graphs for frames and for control messages; usually the same.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Graphs {
     frames: Arc<Graph>,
@@ -61,13 +61,13 @@ impl Graphs {
         }
     }
 
-    /// Takes over what `peer` says of its connections now.
+    /// Applies the current connections of `peer`.
     pub(crate) fn update(&mut self, topology: &Topology, peer: PeerName) {
         Graph::update(&mut self.frames, topology, peer, FRAMES);
         Graph::update(&mut self.control, topology, peer, CONTROL);
     }
 
-    /// `peer` says nothing any more.
+    /// Removes `peer`.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         Graph::forget(&mut self.frames, peer);
         Graph::forget(&mut self.control, peer);
@@ -100,13 +100,13 @@ impl Routes {
             .get_or_init(|| children_by_origin(&self.graphs.frames, self.us))
     }
 
-    /// Whether they are those that follow from `graphs`: most news of a large mesh leave them as they are.
+    /// Whether these routes still match `graphs`: most changes in a large mesh do not affect them.
     pub(crate) fn follow_from(&self, graphs: &Graphs) -> bool {
         self.graphs == *graphs
     }
 }
 
-/// What the rest is follows from these.
+/// The other fields are derived from these.
 impl PartialEq for Routes {
     fn eq(&self, other: &Self) -> bool {
         (self.us, &self.graphs) == (other.us, &other.graphs)
@@ -115,7 +115,7 @@ impl PartialEq for Routes {
 
 impl Eq for Routes {}
 
-/// For each peer we reach, the neighbour on the way there.
+/// The next hop to each reachable peer.
 fn next_hops(graph: &Graph, us: PeerName) -> BTreeMap<PeerName, PeerName> {
     let Some(us) = graph.position(us) else {
         return BTreeMap::new();
@@ -158,7 +158,7 @@ fn next_hops(graph: &Graph, us: PeerName) -> BTreeMap<PeerName, PeerName> {
 /// The first hop from us to us.
 const NOBODY: Position = Position::MAX;
 
-/// Those whose parent we are, in the tree of each origin whose tree we are in.
+/// Our children in the tree of each origin that reaches us.
 fn children_by_origin(graph: &Graph, us: PeerName) -> BTreeMap<PeerName, Vec<PeerName>> {
     let mut by_origin = BTreeMap::new();
     let Some(us) = graph.position(us) else {
@@ -231,7 +231,7 @@ fn walk(graph: &Graph, first: usize, origins: usize) -> Vec<Vec<u64>> {
         let mut next = vec![0; level.len()];
         let peers = next.iter_mut().zip(&mut visited).zip(graph.lists());
         for ((next, visited), neighbours) in peers {
-            // Whoever was reached by all need not be looked at again.
+            // A peer reached from all origins need not be visited again.
             if visited.count_ones() as usize == origins {
                 continue;
             }

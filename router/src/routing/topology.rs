@@ -1,13 +1,12 @@
-//! What all peers say of their connections: the ground that routes are computed on.
+//! The connections that all peers have published, from which routes are computed.
 //!
-//! Each peer tells the mesh, by gossip, to whom it has connections and whether they are
-//! established. A peer speaks only for itself, so two peers may disagree about the connection
-//! between them, be it because one of them has not heard the news yet or because packets pass in
-//! one direction only. Routes use a connection only when both its ends say that it is established
-//! ([`Topology::linked_both_ways`]).
+//! Each peer gossips which peers it is connected to and whether each connection is established. Two
+//! peers may disagree about their connection, because one has not noticed a change yet or because
+//! packets pass in one direction only. Routes use a connection only when both ends report it as
+//! established ([`Topology::linked_both_ways`]).
 //!
-//! Invariant: what we say of ourselves comes from [`Topology::set_own`] alone; an echo of it from
-//! the mesh, perhaps from an earlier run of ours, changes nothing.
+//! Invariant: our own links come from [`Topology::set_own`] alone; an echo of them from the mesh,
+//! perhaps from an earlier run of ours, changes nothing.
 //!
 //! Next: [`crate::routing::routes`].
 
@@ -15,24 +14,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_wire::PeerName;
 
-/// The most peers besides us that are kept; what more peers say is left out and counted.
+/// The most other peers kept; further peers are ignored and counted.
 ///
-/// Some ten times the largest mesh that full connection suits. It bounds what a member gone mad can
-/// make everybody else compute: routes for this many peers take under a second.
+/// About ten times the largest practical full mesh. It bounds the work that a misbehaving member
+/// can cause for all others: routes for this many peers take under a second.
 pub const MAX_PEERS: usize = 2048;
 
-/// What one peer says of its connection to another.
+/// A connection's state as published by one end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LinkState {
     /// Frames may flow over it.
     pub established: bool,
-    /// Its control messages go over others: it carries frames, and no control messages of anybody else.
+    /// Its control connection is relayed: it carries frames, but no control messages of other peers.
     pub relayed: bool,
 }
 
 #[cfg(test)]
 impl LinkState {
-    /// Of a connection that is not relayed.
+    /// The state of a connection that is not relayed.
     pub(crate) const fn direct(established: bool) -> Self {
         let relayed = false;
         Self {
@@ -42,7 +41,7 @@ impl LinkState {
     }
 }
 
-/// What each peer says of its connections.
+/// The connections that each peer has published.
 #[derive(Debug, Clone)]
 pub struct Topology {
     us: PeerName,
@@ -67,17 +66,17 @@ impl Topology {
         self.us
     }
 
-    /// Replaces what we say of our own connections; returns whether that changed anything.
+    /// Replaces our own connections; returns whether that changed anything.
     pub fn set_own(&mut self, links: BTreeMap<PeerName, LinkState>) -> bool {
         let changed = self.own != links;
         self.own = links;
         changed
     }
 
-    /// Replaces what `peer` says of its connections; returns whether that changed anything.
+    /// Replaces the connections of `peer`; returns whether that changed anything.
     ///
-    /// What is said under our own name, by a peer beyond [`MAX_PEERS`], or of more connections than
-    /// that, is not taken.
+    /// The update is ignored if it uses our own name, comes from a peer beyond [`MAX_PEERS`], or
+    /// lists more connections than that.
     pub fn set_links(&mut self, peer: PeerName, links: BTreeMap<PeerName, LinkState>) -> bool {
         if peer == self.us {
             return false;
@@ -91,12 +90,12 @@ impl Topology {
         before.as_ref() != self.others.get(&peer)
     }
 
-    /// Forgets what `peer` said; returns whether it had said anything.
+    /// Removes the connections of `peer`; returns whether the peer was known.
     pub fn remove(&mut self, peer: PeerName) -> bool {
         self.others.remove(&peer).is_some()
     }
 
-    /// Whether `links` lack, or do not call established, one of our connections that is.
+    /// Whether one of our established connections is missing from `links`, or not established there.
     pub(crate) fn lacks_one_of_ours(&self, links: &BTreeMap<PeerName, LinkState>) -> bool {
         let established = self.own.iter().filter(|(_, link)| link.established);
         let mut kept = established.map(|(to, _)| links.get(to).is_some_and(|l| l.established));
@@ -108,13 +107,13 @@ impl Topology {
         self.others.len() + 1
     }
 
-    /// All who have said something of their connections, and us, by name.
+    /// The names of all peers that have published their connections, and our own.
     pub fn peers(&self) -> BTreeSet<PeerName> {
         let others = self.others.keys().copied();
         others.chain([self.us]).collect()
     }
 
-    /// What `peer` says of its connections; `None` if it has said nothing.
+    /// The connections of `peer`; `None` if it has published nothing.
     pub fn links(&self, peer: PeerName) -> Option<&BTreeMap<PeerName, LinkState>> {
         match peer == self.us {
             true => Some(&self.own),
@@ -127,7 +126,7 @@ impl Topology {
         a != b && self.says_established(a, b) && self.says_established(b, a)
     }
 
-    /// How often what a peer said was not taken because of [`MAX_PEERS`].
+    /// How many updates were ignored because of [`MAX_PEERS`].
     pub fn left_out(&self) -> u64 {
         self.left_out
     }

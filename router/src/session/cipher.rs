@@ -1,7 +1,7 @@
 //! Which cipher seals the frames between two peers.
 //!
-//! In the handshake each says which ones it takes, the best first. A release that says nothing there takes AES-256-GCM
-//! where both ends have it in hardware, and ChaCha20-Poly1305 elsewhere.
+//! Each peer lists its ciphers in the handshake, best first. A release that sends no list uses AES-256-GCM if both
+//! ends have it in hardware, and ChaCha20-Poly1305 otherwise.
 
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,8 @@ use weft_wire::packet::{Counter, Header, OVERHEAD, ReceiverIndex};
 
 use super::transport::Key;
 
-/// The ciphers that this host should take, the fastest first: measured, which takes about a millisecond. Without AES in
-/// hardware it is ChaCha20-Poly1305 alone.
+/// The ciphers that this host should offer, the fastest first: measured, which takes about a millisecond. Without AES
+/// in hardware it is ChaCha20-Poly1305 alone.
 pub fn by_speed(aes_in_hardware: bool, now: impl Fn() -> Instant) -> Vec<Suite> {
     if !aes_in_hardware {
         return vec![Suite::ChaCha20Poly1305];
@@ -40,8 +40,8 @@ fn seal_time(suite: Suite, now: impl Fn() -> Instant) -> Duration {
     (0..ROUNDS).map(round).min().unwrap_or_default()
 }
 
-/// The cipher for two peers: of those that both take, the one that the peer to whom it matters more ranks highest; among
-/// equals the one that gains most on slow processors. Both ends come to the same.
+/// The cipher for two peers: of those that both support, the one that the peer to whom it matters more ranks highest;
+/// among equals the one that gains most on slow processors. Both ends get the same result.
 pub(crate) fn agree(ours: &[Suite], theirs: &[Suite]) -> Option<Suite> {
     let rank = |of: &[Suite], suite| of.iter().position(|one| *one == suite);
     let ranked = BY_GAIN.iter().filter_map(|&suite| {
@@ -52,7 +52,7 @@ pub(crate) fn agree(ours: &[Suite], theirs: &[Suite]) -> Option<Suite> {
     best.map(|(_, _, suite)| suite)
 }
 
-/// What a peer takes that does not say so.
+/// The ciphers of a peer that lists none.
 pub(crate) fn of_silent(aes_in_hardware: bool) -> &'static [Suite] {
     match aes_in_hardware {
         true => &[Suite::Aes256Gcm, Suite::ChaCha20Poly1305],
@@ -60,13 +60,13 @@ pub(crate) fn of_silent(aes_in_hardware: bool) -> &'static [Suite] {
     }
 }
 
-/// What is listed in the handshake: the ciphers, a byte each, and that we join packets in pieces.
+/// The handshake list: one byte per cipher, and a marker that we reassemble fragmented packets.
 pub(crate) fn emit(suites: &[Suite]) -> Vec<u8> {
     let codes = suites.iter().map(|suite| suite.code());
     codes.chain([JOINS]).collect()
 }
 
-/// Whether such a list says that its sender joins packets in pieces.
+/// Whether such a list says that its sender reassembles fragmented packets.
 pub(crate) fn joins(codes: &[u8]) -> bool {
     codes.contains(&JOINS)
 }

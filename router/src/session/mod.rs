@@ -1,7 +1,7 @@
 //! A data session: one key that seals the packets towards one peer, or opens those from it.
 //!
-//! A pair of neighbours has a key in each direction. The receiver chose it and told it over the
-//! control connection ([`weft_wire::control::SessionKey`]); with it go two halves that never meet:
+//! A pair of neighbours has a key in each direction. The receiver chooses it and sends it over the
+//! control connection ([`weft_wire::control::SessionKey`]); each key has two independent halves:
 //!
 //! * [`SendSession`] counts and seals. Threads share it; the only thing they contend for is one
 //!   atomic addition per packet.
@@ -30,7 +30,7 @@ pub use replay::ReplayWindow;
 ///
 /// Two minutes, after which it is replaced anyway, at 560,000 packets a second.
 pub const REKEY_AFTER: u64 = 1 << 26;
-/// After this many packets a key seals nothing any more.
+/// After this many packets a key refuses to seal.
 ///
 /// With AES-GCM the odds of telling sealed messages from noise grow with the square of the blocks
 /// sealed by one key. Were each of these packets 64 KiB long, it would be 2⁴⁴ blocks and odds of
@@ -60,13 +60,13 @@ impl SendSession {
     /// header and `TAG_LEN` bytes of room for the tag.
     ///
     /// # Errors
-    /// There is no such room, or the key has sealed [`REJECT_AFTER`] packets; the buffer is as it
-    /// was.
+    /// There is no such room, or the key has sealed [`REJECT_AFTER`] packets; the buffer is
+    /// unchanged.
     pub fn seal(&self, datagram: &mut [u8]) -> Result<(), DropReason> {
         if datagram.len() < OVERHEAD {
             return Err(DropReason::MalformedFrame);
         }
-        // It would take 500 years of refused packets at one a nanosecond to go around.
+        // It would take 500 years of refused packets at one a nanosecond to wrap.
         let counter = self.next.fetch_add(1, Ordering::Relaxed);
         if counter >= REJECT_AFTER {
             return Err(DropReason::SessionExpired);
@@ -106,7 +106,7 @@ impl RecvSession {
     ///
     /// # Errors
     /// The datagram is not an authentic packet of this session, or was received before. If it was
-    /// changed on its way, its bytes are anything after that.
+    /// modified in transit, its contents are unspecified afterwards.
     pub fn open<'a>(&mut self, datagram: &'a mut [u8]) -> Result<&'a [u8], DropReason> {
         let header = Header::parse(datagram).map_err(|_| DropReason::MalformedPacket)?;
         let sealed = datagram.get_mut(HEADER_LEN..).unwrap_or_default();
@@ -121,10 +121,10 @@ impl RecvSession {
         self.window.check(header.counter)
     }
 
-    /// Opens what stood behind this header, as [`RecvSession::open`] does.
+    /// Opens the sealed bytes that followed this header, as [`RecvSession::open`] does.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for that method.
     pub fn open_sealed<'a>(
         &mut self,
         header: Header,

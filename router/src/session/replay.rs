@@ -1,6 +1,6 @@
 //! Which packets of a session have been received: a window over their counters.
 //!
-//! A ring of bits, as RFC 6479 has it: one bit for each counter, and when the window moves on whole
+//! A ring of bits, as in RFC 6479: one bit for each counter, and when the window moves on whole
 //! words are cleared instead of bits shifted. The word being filled is the reason why
 //! [`ReplayWindow::SIZE`] is one word short of the ring.
 //!
@@ -22,8 +22,8 @@ pub struct ReplayWindow {
 impl ReplayWindow {
     /// How many counters, the newest included, the window tells apart.
     ///
-    /// Packets are reordered by a few batches at the most (a batch is up to 64 packets); at a
-    /// million packets a second this is 8 ms of delay between two paths.
+    /// Packets are reordered by at most a few batches (a batch is up to 64 packets); at a million
+    /// packets a second this is 8 ms of delay between two paths.
     pub const SIZE: u64 = (WORDS - 1) * WORD;
 
     /// A window that has seen nothing.

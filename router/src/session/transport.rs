@@ -4,9 +4,9 @@
 //!  | header (16), clear, associated data | message, sealed in place | tag (16) |
 //! ```
 //!
-//! The nonce is zero bytes and the packet's counter, so it is as unique as the counter is;
-//! each direction of a session has a key of its own. Nothing here allocates or remembers anything:
-//! counters are [`super::SendSession`]'s affair, replays [`super::ReplayWindow`]'s.
+//! The nonce is zero bytes and the packet's counter, so it is as unique as the counter is; each
+//! direction of a session has a key of its own. Nothing here allocates or remembers anything:
+//! [`super::SendSession`] handles counters, [`super::ReplayWindow`] replays.
 //!
 //! A key is wiped when it is dropped.
 
@@ -21,8 +21,8 @@ use zeroize::Zeroizing;
 
 use crate::aead_key::AeadKey;
 
-/// A key of one direction, shared by threads without a lock. It stays in one place, so that no copies are left where
-/// its session was.
+/// A key of one direction, shared by threads without a lock. It is boxed, so that moving its session leaves no
+/// copies behind.
 pub(super) enum Key {
     /// AES-256-GCM or ChaCha20-Poly1305.
     Scheduled(AeadKey),
@@ -32,7 +32,7 @@ pub(super) enum Key {
     AegisX2(Box<Zeroizing<[u8; 32]>>),
 }
 
-/// A buffer that cannot hold a packet, or bytes that are not the packet they should be.
+/// The buffer is too short for a packet, or the packet is not authentic.
 pub(super) struct Unsealable;
 
 impl Key {
@@ -70,7 +70,7 @@ impl Key {
         Ok(())
     }
 
-    /// Opens what stands behind this header; returns the message. After a failure its bytes are anything.
+    /// Opens the bytes after this header and returns the message. On failure their contents are unspecified.
     pub(super) fn open<'a>(
         &self,
         header: Header,

@@ -4,7 +4,7 @@
 //! the end. Summing is most of what segmenting and coalescing cost, so it is written for the compiler to make
 //! vector instructions of it.
 
-/// A sum under way. Parts that are added must begin at an even place of what is summed.
+/// A running sum. Each part added must begin at an even offset in the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Sum(u64);
 
@@ -30,7 +30,7 @@ impl Sum {
         Self(fold_once(self.0 + sum))
     }
 
-    /// Adds a number of the protocol.
+    /// Adds a 16-bit protocol value.
     pub(super) fn word(self, word: u16) -> Self {
         Self(self.0 + u64::from(u16::from_ne_bytes(word.to_be_bytes())))
     }
@@ -40,7 +40,7 @@ impl Sum {
         Self(self.0 + u64::from(u16::from_ne_bytes(pair)))
     }
 
-    /// Takes a number of the protocol away.
+    /// Subtracts a 16-bit protocol value.
     pub(super) fn less(self, word: u16) -> Self {
         self.word(!word)
     }
@@ -61,7 +61,7 @@ impl Sum {
         [!a, !b]
     }
 
-    /// Whether a sum over all, the checksum included, says that nothing has changed.
+    /// Whether a sum over the data and its checksum is valid.
     pub(super) fn is_whole(self) -> bool {
         self.folded() == [0xff; 2]
     }

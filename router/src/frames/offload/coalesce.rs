@@ -1,12 +1,12 @@
-//! Receive offload (GRO): puts consecutive frames of one flow together to a super-frame.
+//! Receive offload (GRO): coalesces consecutive frames of one flow into a super-frame.
 //!
 //! One run of frames is under way at a time. A frame that continues it is added; any other ends it, so
 //! that frames come out in the order they went in. When nothing more is to come for now, the caller
 //! flushes.
 //!
-//! What may be coalesced is what is whole, valid and says nothing of its own (`flow::coalescible`), and continues
-//! the run in every field. Checksums are verified before they are dropped: what was sent broken is delivered
-//! broken. Those that came unfinished are left to the kernel.
+//! A frame is coalesced if it is complete, valid, carries only plain data (`flow::coalescible`), and continues
+//! the run in every field. Checksums are verified before they are dropped: a frame sent corrupt is delivered
+//! corrupt. Unfinished checksums are left to the kernel.
 
 use super::flow::{
     DONT_FRAGMENT, Layout, PSH, Protocol, TCP_CHECKSUM, TCP_FLAGS, UDP_CHECKSUM, Version,
@@ -27,7 +27,7 @@ pub struct Coalescer {
 /// A frame or super-frame for the TAP.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Coalesced<'a> {
-    /// What stands before it.
+    /// The header that precedes the frame.
     pub header: VnetHeader,
     /// The frame.
     pub frame: &'a [u8],
@@ -98,12 +98,12 @@ impl Coalescer {
         }
     }
 
-    /// Whether something waits for more.
+    /// Whether frames are buffered.
     pub fn is_waiting(&self) -> bool {
         self.run.is_some()
     }
 
-    /// Gives to `sink` what waits for more.
+    /// Passes buffered frames to `sink`.
     pub fn flush(&mut self, mut sink: impl FnMut(Coalesced<'_>)) {
         let Some(run) = self.run.take() else {
             return;
@@ -172,7 +172,7 @@ impl Run {
             && match layout.protocol {
                 Protocol::Udp => true,
                 // All but the sequence number, the flags and the checksum; the flags of coalescible
-                // frames differ in PSH at the most.
+                // frames can differ only in PSH.
                 Protocol::Tcp => {
                     quad(frame, transport + 4) == Some(self.sequence)
                         && same(transport + 8, transport + TCP_FLAGS)
@@ -279,7 +279,7 @@ fn pushes(frame: &[u8], layout: &Layout) -> bool {
 /// The longest super-frame, Ethernet header included: the length of its packet has 16 bits, and links
 /// count the header too when they compare with their own limit of 64 KiB.
 const MAX: usize = 65_535;
-/// Datagrams of one super-frame, by the kernel's `UDP_MAX_SEGMENTS` of old.
+/// The most datagrams in a super-frame: `UDP_MAX_SEGMENTS` of older kernels.
 const MAX_DATAGRAMS: usize = 64;
 
 #[cfg(test)]

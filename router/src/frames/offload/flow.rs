@@ -135,7 +135,7 @@ fn plain_v6(packet: &[u8]) -> Option<(u8, usize)> {
     is_plain.then_some((header[6], V6_LEN))
 }
 
-/// Data of an open connection, with nothing to say but that.
+/// A plain data segment of an established connection.
 fn plain_tcp(segment: &[u8]) -> Option<usize> {
     let header = segment.first_chunk::<TCP_LEN>()?;
     let len = usize::from(header[12] >> 4) * 4;
@@ -150,12 +150,12 @@ fn plain_udp(segment: &[u8]) -> Option<usize> {
     is_plain.then_some(UDP_LEN)
 }
 
-/// The number at this place.
+/// The 16-bit value at this offset.
 pub(super) fn pair(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_be_bytes(*bytes.get(at..)?.first_chunk::<2>()?))
 }
 
-/// The number at this place.
+/// The 32-bit value at this offset.
 pub(super) fn quad(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk::<4>()?))
 }

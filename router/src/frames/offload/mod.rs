@@ -1,15 +1,15 @@
-//! Super-frames: many frames of one flow that cross the border to the kernel in one piece.
+//! Super-frames: many frames of one flow, exchanged with the kernel as one.
 //!
 //! ```text
 //!  TAP ─▶ VnetHeader + super-frame ─ Segmenter ─▶ frames, each whole and valid ─▶ sealed, one datagram each
 //!  TAP ◀─ VnetHeader + super-frame ◀─ Coalescer ─ frames of one flow, in order ◀─ opened
 //! ```
 //!
-//! A system call, a way through the bridge and a way through TCP cost microseconds, whatever they
-//! carry, so the kernel hands over up to 64 KiB at once, with checksums left undone, and takes as much.
-//! On the wire there are frames that any peer can inject by themselves, and large super-frames of TCP (`super_frame`). All that peers tell each other is
-//! whether the checksum inside is *unfinished*, as the kernel handed the frame over: the seal keeps the bytes as
-//! they are, so summing them up here and again there would only cost time.
+//! A system call, a pass through the bridge and one through TCP cost microseconds regardless of size, so the kernel
+//! hands over up to 64 KiB at once, with checksums left undone, and accepts as much. On the wire there are frames that
+//! any peer can inject by themselves, and large super-frames of TCP (`super_frame`). All that peers tell each other is
+//! whether the checksum inside is *unfinished*, as the kernel handed the frame over: the seal keeps the bytes as they
+//! are, so checksumming at both ends would only cost time.
 //!
 //! Invariants: what [`Segmenter`] makes of a super-frame are the frames the kernel itself would have made;
 //! segmenting what [`Coalescer`] puts together gives the very frames that went in (but for the
@@ -29,15 +29,15 @@ pub use flow::checksum_place;
 pub use segment::{SegmentError, Segmenter};
 pub use super_frame::{payload_size, super_frame_header};
 
-/// What stands before each frame on a TAP that does offloads (`struct virtio_net_hdr`, ten bytes, in
-/// the byte order of the machine).
+/// The header before each frame on a TAP with offloads (`struct virtio_net_hdr`, ten bytes, in
+/// native byte order).
 ///
 /// ```text
 ///  | flags (1) | kind (1) | header length (2) | segment size (2) | checksum start (2) | its offset (2) |
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct VnetHeader {
-    /// The checksum is yet to be made; where, if so.
+    /// The position of the checksum, if it has yet to be computed.
     pub checksum: Option<Partial>,
     /// How the frame is to be segmented, if it is a super-frame.
     pub segments: Option<Segments>,

@@ -1,7 +1,7 @@
 //! Segmentation offload (GSO) undone: splits a super-frame into the frames it stands for.
 //!
-//! What the kernel's own segmentation would do, done by us, because each frame is to be sealed by itself.
-//! A frame that is none of these passes as it is. A checksum that was left undone is made, or left so
+//! This does what the kernel's segmentation would do, because each frame must be sealed separately. An
+//! ordinary frame passes unchanged. An unfinished checksum is either completed or left as is
 //! ([`Segmenter::leave_unfinished`]).
 
 use thiserror::Error;
@@ -31,7 +31,7 @@ pub enum SegmentError {
     /// The headers end behind the frame, or lengths in them cannot be told.
     #[error("the headers of a super-frame do not fit it")]
     Headers,
-    /// The checksum is where none is, or a super-frame comes without.
+    /// The checksum position is invalid, or a super-frame has none.
     #[error("the checksum of a frame is not where its protocol has it")]
     Checksum,
     /// A super-frame of a kind that was not asked for.
@@ -42,8 +42,8 @@ pub enum SegmentError {
     TooMany,
 }
 
-/// The most frames that one stands for. A container can have them as short as it likes; the least payload that Linux gives
-/// those of TCP by itself, 36 bytes, makes 1,820.
+/// The most segments in a super-frame. A container can make them arbitrarily short; the smallest TCP payload that Linux
+/// chooses by itself, 36 bytes, gives 1,820.
 const MAX_FRAMES: usize = 2048;
 
 /// What is to be done.
@@ -104,8 +104,8 @@ impl<'a> Segmenter<'a> {
         })
     }
 
-    /// Has checksums that were left undone stay so, if whoever gets the frames will find them
-    /// ([`checksum_place`]); answers whether they do.
+    /// Leaves unfinished checksums as they are if the receiver can locate them
+    /// ([`checksum_place`]); returns whether they stay unfinished.
     pub fn leave_unfinished(&mut self) -> bool {
         let undone = match &self.work {
             Work::Nothing => None,
@@ -120,7 +120,7 @@ impl<'a> Segmenter<'a> {
         self.unfinished
     }
 
-    /// How many frames there are, those that are written among them.
+    /// The total number of frames, including those already written.
     pub fn frames(&self) -> usize {
         self.frames
     }

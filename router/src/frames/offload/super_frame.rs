@@ -1,6 +1,6 @@
 //! Super-frames that go to another host as they are, to be segmented by the kernel there.
 //!
-//! Only those of TCP, since a lost one costs all its frames, and TCP sends these again.
+//! TCP only: losing a super-frame loses all its frames, and TCP retransmits them.
 
 use super::flow::{CWR, TCP_CHECKSUM, TCP_FLAGS, Version, checksum_place, network};
 use super::{Kind, Segmenter, Segments, VnetHeader};
@@ -15,7 +15,7 @@ pub fn payload_size(header: VnetHeader, frame: &[u8]) -> Option<u16> {
     is_same.then_some(segments.size)
 }
 
-/// What the kernel is to be told of a TCP super-frame with an unfinished checksum. `None` if this is none.
+/// The header to give the kernel for a TCP super-frame with an unfinished checksum; `None` for any other frame.
 pub fn super_frame_header(frame: &[u8], size: u16) -> Option<VnetHeader> {
     let checksum = checksum_place(frame).filter(|place| place.offset == TCP_CHECKSUM)?;
     let transport = usize::from(checksum.start);
