@@ -1,8 +1,8 @@
-//! The one look at the clock that tests need: an instant to count from.
+//! The only clock read that tests need: a base instant.
 
 use std::time::Instant;
 
-/// Some instant; what it is does not matter.
+/// An arbitrary instant.
 #[expect(
     clippy::disallowed_methods,
     reason = "an Instant cannot be made any other way"

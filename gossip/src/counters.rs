@@ -1,7 +1,7 @@
-//! What gossip dropped, counted: each field ends as a metric.
+//! Gossip counters; each field is exported as a metric.
 //!
-//! Nothing that is dropped here is lost for good: gossip repeats. A count that keeps growing says
-//! which bound is hit, or that somebody sends what no weft sends.
+//! Nothing that is dropped here is lost for good: gossip repeats. A count that keeps growing shows
+//! which limit is hit, or that a peer sends invalid data.
 
 /// How often each thing happened since the start of this [`crate::Gossip`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -12,11 +12,11 @@ pub struct Counters {
     pub bytes: u64,
     /// Messages from neighbours that were understood.
     pub received: u64,
-    /// Messages from neighbours that are no gossip, or damaged.
+    /// Messages from neighbours that could not be decoded.
     pub undecodable: u64,
-    /// Answers not given, because the neighbour had as many as one gets in a second.
+    /// Replies suppressed because the neighbour reached its per-second limit.
     pub throttled: u64,
-    /// Blocks and entries left out: in our name, or more than there is room for.
+    /// Blocks and entries rejected because they use our name or exceed a limit.
     pub refused: u64,
     /// Entries of peers that are of a kind this version does not know, malformed, or too many.
     pub ignored: u64,

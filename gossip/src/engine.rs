@@ -1,4 +1,4 @@
-//! Gossip as a machine: what neighbours say goes in, what is to be sent and what changed comes out.
+//! The gossip state machine: takes messages from neighbours, and emits messages and changes.
 //!
 //! * A change, our own or a neighbour's, is sent [`DEBOUNCE`] later to each neighbour that may not have it yet.
 //!   Neighbours with a working link to its author, to the peer it came from, or to one of three forwarders that all
@@ -10,8 +10,8 @@
 //! A newer run with our own name hides us from all peers. It is kept beside ours and reported, so that the node can
 //! react.
 //!
-//! Invariants: nothing is sent to anybody but neighbours; at most one look per [`DEBOUNCE`], and one
-//! message to each neighbour in it; our own run is written by nobody else.
+//! Invariants: nothing is sent to anybody but neighbours; at most one pass per [`DEBOUNCE`], and one
+//! message to each neighbour in it; only we write our own run.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -32,39 +32,39 @@ pub const DEBOUNCE: Duration = Duration::from_millis(25);
 /// each by itself would be most of the work.
 const DEBOUNCE_MANY: Duration = Duration::from_millis(200);
 const MANY: usize = 16;
-/// How often some neighbours are told what we know.
+/// How often some neighbours are sent our checksum.
 pub const TICK: Duration = Duration::from_secs(1);
 /// Ticks between two checksums to the same neighbour.
 const ROUND: usize = 5;
 
-/// What gossip wants done.
+/// An action or notification for the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// Send this to a neighbour; a message that is lost is made up for.
+    /// Send this to a neighbour; gossip recovers from lost messages.
     Send {
         /// The neighbour.
         to: PeerName,
-        /// What [`Gossip::handle_message`] takes there, at most 65,507 bytes.
+        /// The input for the neighbour's [`Gossip::handle_message`], at most 65,507 bytes.
         bytes: Vec<u8>,
     },
-    /// Something is otherwise with another peer.
+    /// Another peer's state has changed.
     Change(Change),
 }
 
-/// What this peer and the others say of themselves.
+/// The entries published by this peer and all others.
 #[derive(Debug)]
 pub struct Gossip {
     pub(crate) us: Run,
     pub(crate) store: Store,
     pub(crate) view: View,
     pub(crate) neighbours: BTreeMap<PeerName, Neighbour>,
-    /// Runs that are known further than at the last look.
+    /// Runs that have advanced since the last pass.
     fresh: BTreeMap<Run, ChangedRun>,
     events: VecDeque<Event>,
     pub(crate) counters: Counters,
-    /// No run has a greater number by now.
+    /// The highest generation that a run can have by now.
     pub(crate) latest: u64,
-    /// A newer run with our name that has come whole, and when it was told of.
+    /// A complete newer run with our name, and when it was reported.
     pub(crate) duplicate: Option<(Run, Instant)>,
     look_at: Option<Instant>,
     /// How long to gather changes now.
@@ -73,15 +73,15 @@ pub struct Gossip {
     ticks: usize,
     /// When the store last changed.
     pub(crate) changed_at: Instant,
-    /// What all that is told comes to, as long as nothing changes.
+    /// The cached checksum of all advertised runs; valid until something changes.
     pub(crate) sum: Option<u128>,
     pub(crate) warned: bool,
 }
 
-/// What is known of a neighbour besides what it says of itself.
+/// Our state for a neighbour, apart from its published entries.
 #[derive(Debug, Default)]
 pub(crate) struct Neighbour {
-    /// What it is known to have.
+    /// The versions that it is known to have.
     pub(crate) has: BTreeMap<Run, u64>,
     /// The last comparison showed a difference.
     pub(crate) differs: bool,
@@ -89,7 +89,7 @@ pub(crate) struct Neighbour {
     pub(crate) asked: BTreeMap<Run, u64>,
     /// Answers it got since the last tick.
     pub(crate) answers: u32,
-    /// It was said that it is not understood.
+    /// We have warned that its messages cannot be decoded.
     pub(crate) warned: bool,
 }
 
@@ -103,22 +103,21 @@ impl Neighbour {
 /// A run that has changed.
 #[derive(Debug, Default)]
 struct ChangedRun {
-    /// How far it was known.
+    /// The version known before the change.
     since: u64,
-    /// Neighbours that told, and how far: they tell their other neighbours, too.
+    /// The neighbours that sent it, and up to which version; they also send it to their other neighbours.
     told_by: BTreeMap<PeerName, u64>,
-    /// It was out of reach and is not any more: neighbours are told even if they have all of it.
+    /// It is reachable again: it is advertised even to neighbours that have all of it.
     is_back: bool,
 }
 
 impl Gossip {
     /// Begins to gossip.
     ///
-    /// `generation` tells this start from earlier ones: it must be greater than at any start before.
-    /// `initial` is what we say of ourselves from the first moment. It should hold an
-    /// [`Entry::Peer`], without which others do not show us, and all that we said before a restart
-    /// and still say: others go over from our last run to this one when it arrived whole, so that what
-    /// is in both is never withdrawn.
+    /// `generation` must be greater than at any earlier start. `initial` holds the entries to publish
+    /// from the start. It should include an [`Entry::Peer`], without which others do not show us, and
+    /// every entry from before a restart that still applies: others switch from our last run to this
+    /// one once it has arrived in full, so entries in both are never withdrawn.
     ///
     /// # Errors
     /// An initial entry cannot be published, or there are too many.
@@ -134,7 +133,7 @@ impl Gossip {
         let us = Run { name, generation };
         let mut store = Store::default();
         let own = store.own(us);
-        // Keys are told in the order they were written, so whoever has this one has all.
+        // Keys are sent in write order, so a peer that has this one has them all.
         initial.sort_by_key(|entry| entry.topic() == Topic::Peer);
         for entry in &initial {
             let (key, value) = entry.encode()?;
@@ -160,16 +159,16 @@ impl Gossip {
         })
     }
 
-    /// Sets the greatest generation that a run can have by now. One that is beyond is not taken in: nothing
-    /// its peer says later could stand against it.
+    /// Sets the highest generation that a run can have by now. Runs beyond it are rejected, since no later
+    /// run of their peer could supersede them.
     pub fn set_latest(&mut self, generation: u64) {
         self.latest = generation;
     }
 
-    /// Says `entry` to all, in place of what we said on its topic.
+    /// Publishes `entry`, replacing our previous entry on its topic.
     ///
     /// # Errors
-    /// The entry cannot be carried, or we publish too many; what was said before stands.
+    /// The entry cannot be encoded, or we publish too many; the previous entry stays.
     pub fn publish(&mut self, entry: &Entry, now: Instant) -> Result<(), PublishError> {
         let (key, value) = entry.encode()?;
         let own = self.store.own(self.us);
@@ -184,9 +183,9 @@ impl Gossip {
         Ok(())
     }
 
-    /// Stops saying what we said on `topic`; nothing if we did not.
+    /// Withdraws our entry on `topic`, if there is one.
     ///
-    /// Without [`Topic::Peer`] others take us for gone, whatever else we publish.
+    /// Without [`Topic::Peer`] others consider us gone, whatever else we publish.
     pub fn withdraw(&mut self, topic: &Topic, now: Instant) {
         let own = self.store.own(self.us);
         let since = own.known().version;
@@ -194,7 +193,7 @@ impl Gossip {
         self.note_change(self.us, since, self.us.name, now);
     }
 
-    /// Stops saying anything: others take us for gone as soon as they hear of it.
+    /// Withdraws all our entries: others consider us gone as soon as they learn of it.
     ///
     /// The farewell is one message to each neighbour; it needs no answer, so the connections may be
     /// closed once it is on its way.
@@ -211,13 +210,13 @@ impl Gossip {
         self.pass_on();
     }
 
-    /// A control connection with a peer came up. It may be in place of another, which the peer may have
-    /// had in an earlier run: what it was told by then is not relied on.
+    /// A control connection with a peer came up. It may replace one to an earlier run of the peer, so
+    /// we do not rely on what was sent before.
     pub fn handle_connected(&mut self, peer: PeerName) {
         self.neighbours.remove(&peer);
     }
 
-    /// Sets whom we have a control connection with. With new ones what is known is compared at once.
+    /// Sets the peers that we have a control connection with. State is compared with new ones at once.
     pub fn set_neighbours(&mut self, neighbours: &BTreeSet<PeerName>, now: Instant) {
         self.neighbours.retain(|peer, _| neighbours.contains(peer));
         for peer in neighbours {
@@ -253,12 +252,12 @@ impl Gossip {
             .min()
     }
 
-    /// What is to be done next.
+    /// The next event, if any.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// Whether something is to be done already.
+    /// Whether events are pending.
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
@@ -285,18 +284,18 @@ impl Gossip {
     }
 
     pub(crate) fn note_has(&mut self, peer: PeerName, run: Run, version: u64) {
-        // What is not held here is not passed on either.
+        // We only forward what we hold.
         let ours = self.store.known(run).version;
         if ours == 0 {
             return;
         }
         if let Some(neighbour) = self.neighbours.get_mut(&peer) {
-            // Nobody has more of it than there is, whatever it says.
+            // Cap the version that the neighbour claims at the one we know.
             neighbour.note_has(run, version.min(ours));
         }
     }
 
-    /// A neighbour tells of a run that we know as far.
+    /// A neighbour advertises a run at a version that we already have.
     pub(crate) fn note_told(&mut self, run: Run, now: Instant) {
         if self.view.note_told(run) {
             self.look_soon(now);
@@ -328,7 +327,7 @@ impl Gossip {
         self.look(now);
     }
 
-    /// Passes on what is new, and finds what is to be told.
+    /// Forwards new changes, and works out what to report.
     fn look(&mut self, now: Instant) {
         self.look_at = None;
         let changed: BTreeSet<PeerName> = self.fresh.keys().map(|run| run.name).collect();
@@ -358,8 +357,8 @@ impl Gossip {
         }
     }
 
-    /// A newer run with our name: told when it has come, and again while others have a connection with
-    /// it, so that one that is gone is not told of for as long as it is remembered.
+    /// Reports a newer run with our name when it arrives, and again while others are connected to it.
+    /// That way a dead one is not reported for as long as it is remembered.
     fn find_duplicate(&mut self, now: Instant) -> Option<Change> {
         let us = self.us;
         let runs: Vec<Run> = self.store.runs_of(us.name).map(|(run, _)| run).collect();
@@ -426,7 +425,7 @@ impl Gossip {
             }
             let has = neighbour.has.get(&run).copied();
             let is_told = |by| by == *to || view.are_linked(by, *to);
-            // They tell their other neighbours, too.
+            // They also send it to their other neighbours.
             let told = fresh.told_by.iter().filter(|(by, _)| is_told(**by));
             let has = told.map(|(_, version)| *version).chain(has).max();
             let has_it = has >= Some(ours.version) && !fresh.is_back;
@@ -444,7 +443,7 @@ impl Gossip {
         }
     }
 
-    /// What we say.
+    /// Our published entries.
     #[cfg(test)]
     pub(crate) fn says(&self) -> BTreeMap<Topic, Entry> {
         let entries = self.store.get(self.us).unwrap().entries();

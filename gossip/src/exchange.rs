@@ -1,4 +1,4 @@
-//! What is done with the messages of neighbours: how two find out what each of them lacks.
+//! Handles messages from neighbours: how two peers find out what each of them lacks.
 //!
 //! ```text
 //!   summary ──► (sums keep differing) bucket digests ──► digest ──► delta: what the other one lacks
@@ -11,7 +11,7 @@
 //!
 //! Checksums and updates cover only the runs of peers within reach. A digest also lists the runs of others, so that
 //! nothing is sent twice. Nobody requests those, except for a newer run with our own name, which hides ours. A block
-//! may be empty: it only says that the sender advertises this run (`view.rs` says what for).
+//! may be empty: it only says that the sender advertises this run (`view.rs` says why).
 //!
 //! Invariants: each message is answered by one nearer to the end of the comparison, and a delta that brings
 //! nothing new is not answered at all, so it ends; a neighbour gets no more than [`MAX_ANSWERS`] between
@@ -28,9 +28,9 @@ use crate::message::{self, Block, Delta, KNOWN_LEN, MAX_BODY, MAX_PULLED, Messag
 use crate::run::{BUCKETS, Known, Run};
 use crate::store::{Applied, MAX_HELD, MAX_KEYS, MAX_RUNS};
 
-/// A difference is looked into at once if nothing was new for so long.
+/// A difference is examined at once if nothing has changed for this long.
 const COMPARE_DELAY: Duration = Duration::from_millis(500);
-/// So many runs are compared one by one, without finding the parts that differ first.
+/// Up to this many runs are compared one by one, without comparing buckets first.
 const FEW: usize = 64;
 /// The most answers a neighbour gets in a second: some 15 MB if all of them are full.
 pub(crate) const MAX_ANSWERS: u32 = 256;
@@ -38,7 +38,7 @@ pub(crate) const MAX_ANSWERS: u32 = 256;
 impl Gossip {
     /// Takes a message that came over the control connection to the neighbour `from`.
     ///
-    /// A message that is no gossip is dropped and counted.
+    /// A message that cannot be decoded is dropped and counted.
     pub fn handle_message(&mut self, from: PeerName, bytes: &[u8], now: Instant) {
         let Some(neighbour) = self.neighbours.get_mut(&from) else {
             return;
@@ -53,7 +53,7 @@ impl Gossip {
                 if std::mem::replace(&mut neighbour.warned, true) {
                     debug!(peer = %from, %error, "a gossip message cannot be read");
                 } else {
-                    warn!(peer = %from, %error, "gossip of a peer cannot be read: does it run another version of weft?");
+                    warn!(peer = %from, %error, "cannot read a peer's gossip: is it running another version of weft?");
                 }
             }
         }
@@ -63,7 +63,7 @@ impl Gossip {
         let neighbour = self.neighbours.get(&from);
         let has_enough = neighbour.is_some_and(|neighbour| neighbour.answers >= MAX_ANSWERS);
         if has_enough && !matches!(message, Message::Delta { .. }) {
-            // An answer costs work before it is one.
+            // Throttle early: even preparing a reply costs work.
             self.counters.throttled += 1;
             return;
         }
@@ -84,7 +84,7 @@ impl Gossip {
         };
         let stays = std::mem::replace(&mut neighbour.differs, ours != theirs);
         if ours != theirs && (quiet || stays) {
-            // Something did not arrive there.
+            // The neighbour missed something.
             neighbour.has.clear();
             self.compare(from);
         }
@@ -100,9 +100,9 @@ impl Gossip {
         }
     }
 
-    /// Tells what the other one lacks, and asks for what we do.
+    /// Sends what the neighbour lacks, and requests what we lack.
     ///
-    /// Of a run that the other one has and does not tell of, it is told that we do.
+    /// If the neighbour has a run but does not advertise it, we tell it that we do.
     fn on_digest(
         &mut self,
         from: PeerName,
@@ -130,14 +130,14 @@ impl Gossip {
                 wanted.push(run);
             }
         }
-        // Each begins at its own place in the order, so that who asks many is told different runs.
+        // Each peer starts at its own position, so a peer that asks many neighbours gets different runs.
         let behind = lacking.split_off(&self.us);
         self.tell(from, behind.into_iter().chain(lacking).collect());
         self.ask(from, wanted);
     }
 
-    /// Tells what was asked for. Of a run that has come to be out of reach there is nothing to tell, but to
-    /// whoever has its name.
+    /// Sends the requested runs. A run that has become unreachable is only sent to a peer with the same
+    /// name.
     fn on_pull(&mut self, from: PeerName, mut runs: Vec<(Run, Known)>) {
         let told: BTreeSet<Run> = self.told().collect();
         runs.retain(|(run, theirs)| {
@@ -150,7 +150,7 @@ impl Gossip {
     fn on_delta(&mut self, from: PeerName, more: bool, blocks: &[Block<'_>], now: Instant) {
         let (mut wanted, mut is_new) = (Vec::new(), false);
         for block in blocks {
-            // Nobody else writes our keys; and what a peer said before it started again is of no use.
+            // Only we write our keys, and a peer's entries from before its restart are obsolete.
             if !self.is_welcome(block.run) {
                 self.counters.refused += u64::from(block.run == self.us);
                 continue;
@@ -178,7 +178,7 @@ impl Gossip {
             self.refuse(left_out);
         }
         if let Some(neighbour) = self.neighbours.get_mut(&from).filter(|_| more) {
-            // What else it was asked for is not on its way: there was no room for it.
+            // The other requested runs are not coming: they did not fit.
             neighbour.asked.clear();
         }
         if more && is_new {
@@ -198,7 +198,7 @@ impl Gossip {
         }
     }
 
-    /// Whether what is said of a run is taken in.
+    /// Whether updates to a run are accepted.
     fn is_welcome(&self, run: Run) -> bool {
         let is_newer = match run.name == self.us.name {
             true => run.generation > self.us.generation,
@@ -215,7 +215,7 @@ impl Gossip {
         let mut runs = Vec::new();
         for run in wanted.into_iter().take(MAX_PULLED) {
             let known = self.store.known(run);
-            // Asked from where we were then: what has come since makes it another question.
+            // A request is tied to the version we had then; if that has advanced, this is a new request.
             let is_asked = neighbour.asked.get(&run) == Some(&known.version);
             if !is_asked && neighbour.asked.len() < MAX_RUNS {
                 neighbour.asked.insert(run, known.version);
@@ -227,8 +227,8 @@ impl Gossip {
         }
     }
 
-    /// Tells a neighbour these runs from where it knows them, as far as one message goes; of one that it
-    /// knows as far as we do, that there is no more.
+    /// Sends a neighbour what it lacks of these runs, as much as fits one message. For a run that it is
+    /// up to date on, it only learns that there is nothing newer.
     fn tell(&mut self, to: PeerName, runs: Vec<(Run, Known)>) {
         let mut delta = Delta::default();
         for (run, theirs) in runs {
@@ -268,7 +268,7 @@ impl Gossip {
         let (mut covered, mut runs) = (0, Vec::new());
         for part in (0..BUCKETS).filter(|part| mask & (1 << part) != 0) {
             let more = parts.remove(&part).unwrap_or_default();
-            // What has no room is compared another time.
+            // Whatever does not fit is compared later.
             if (runs.len() + more.len()) * KNOWN_LEN > MAX_BODY {
                 break;
             }
@@ -278,8 +278,8 @@ impl Gossip {
         self.answer(to, message::digest(covered, &runs));
     }
 
-    /// Sends what a neighbour made us send, within its allowance; what is beyond is made up for by the
-    /// next comparison.
+    /// Sends a reply within the neighbour's rate limit; the next comparison makes up for suppressed
+    /// replies.
     fn answer(&mut self, to: PeerName, bytes: Vec<u8>) {
         let Some(neighbour) = self.neighbours.get_mut(&to) else {
             return;
@@ -304,8 +304,8 @@ impl Gossip {
         delta.into_bytes()
     }
 
-    /// Runs that others are told of: the newest of each peer within reach, and our own; in its place one
-    /// with our name that hides it.
+    /// The runs that we advertise: the newest of each reachable peer, and our own or the one with our
+    /// name that hides it.
     fn told(&self) -> impl Iterator<Item = Run> {
         let own = self.duplicate.map_or(self.us, |(run, _)| run);
         self.view.within_reach().chain([own])
@@ -327,7 +327,7 @@ impl Gossip {
         let mut sums = vec![0_u64; BUCKETS as usize];
         for run in self.told() {
             if let Some(sum) = sums.get_mut(run.bucket() as usize) {
-                // Half of the number does.
+                // Half of the bits are enough.
                 *sum = sum.wrapping_add(run.print(self.store.known(run).version) as u64);
             }
         }

@@ -1,4 +1,4 @@
-//! The key space: what a peer may publish, and the text it travels as.
+//! The key space: what a peer may publish, and its text encoding.
 //!
 //! ```text
 //!  key                              value
@@ -16,8 +16,8 @@
 //!  carrier/<gateway>                ready=0|1 carries=0|1 since=.. trouble=.., the last if it cannot carry it
 //! ```
 //!
-//! A peer writes only keys of its own, one per entry, so that what changed is sent and no more.
-//! Keys of newer versions are skipped by older ones, and so are fields they do not know.
+//! A peer writes only keys of its own, one per entry, so that only changes are sent. Keys of newer
+//! versions are skipped by older ones, and so are fields they do not know.
 //!
 //! Invariants: [`Entry::parse`] is total; an entry has one key only (another spelling of it is
 //! refused), so two keys never stand for one thing; what [`Entry::encode`] gives, `parse` reads back.
@@ -38,7 +38,7 @@ pub const MAX_KEY: usize = 1024;
 /// The longest value, in bytes. The longest entry must fit into one message.
 pub const MAX_VALUE: usize = 16 * 1024;
 
-/// Something a peer says of itself.
+/// An entry that a peer publishes about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Entry {
     /// Who the peer is. A peer without it is not shown to others: see [`crate::Gossip::new`].
@@ -71,12 +71,12 @@ pub enum Entry {
 }
 
 weft_wire::labelled! {
-    /// What the cluster can agree on: see [`crate::SharedSet`].
+    /// The kinds of objects shared by the cluster: see [`crate::SharedSet`].
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Kind {
         /// Who may talk to whom.
         Policy = "policy",
-        /// A way out of the network, and into others.
+        /// An exit from the network to other networks.
         Gateway = "gateway",
         /// A name and an address that stand for several containers.
         Service = "service",
@@ -133,7 +133,7 @@ pub enum EncodeEntryError {
 }
 
 impl Entry {
-    /// The key this entry stands under.
+    /// The key of this entry.
     pub fn topic(&self) -> Topic {
         match self {
             Self::Peer(_) => Topic::Peer,
@@ -157,7 +157,7 @@ impl Entry {
         }
     }
 
-    /// Key and value as they travel.
+    /// The encoded key and value.
     ///
     /// # Errors
     /// The entry is too long, or holds something that other peers would not read back.
@@ -228,7 +228,7 @@ impl Entry {
 }
 
 impl Topic {
-    /// The key as it travels.
+    /// The encoded key.
     pub fn key(&self) -> String {
         match self {
             Self::Peer => PEER.to_owned(),
@@ -273,7 +273,7 @@ impl Topic {
             .ok_or(ParseEntryError::Key)
     }
 
-    /// Every peer has the default network, so none says so.
+    /// Every peer has the default network, so it is never published.
     fn parse_network(rest: &str) -> Option<Self> {
         let network = unescape(rest)?.parse().ok()?;
         (network != NetworkKey::Default).then_some(Self::Network(network))

@@ -1,10 +1,9 @@
-//! Gossip: what each peer says of itself, made known to all, over the control connections.
+//! Gossip: spreads each peer's entries to all other peers over the control connections.
 //!
-//! A machine like the others: messages of neighbours go in, messages for neighbours and [`Change`]s
-//! come out; nothing here opens a socket, reads a clock or waits. `store.rs` keeps what every run of
-//! every peer wrote, `view.rs` turns it into the changes of a closed set of entries (`key.rs`),
-//! `engine.rs` decides when to speak, `exchange.rs` finds what a neighbour lacks, `message.rs` has the
-//! bytes.
+//! A pure state machine: messages of neighbours go in, messages for neighbours and [`Change`]s come
+//! out; nothing here opens a socket, reads a clock or waits. `store.rs` keeps what every run of every
+//! peer wrote, `view.rs` turns it into the changes of a closed set of entries (`key.rs`), `engine.rs`
+//! decides when to send, `exchange.rs` finds what a neighbour lacks, `message.rs` has the wire format.
 //!
 //! ```text
 //!   node ── publish/withdraw ──► store ──► view ──► Change ──► node
@@ -13,8 +12,8 @@
 //! ```
 //!
 //! Invariants: a peer's keys are written by that peer alone; nothing goes to anybody but neighbours;
-//! no message, whatever is in it, ends gossip or makes it grow beyond its bounds; what is told is
-//! always the difference to what was told before.
+//! no message, whatever is in it, ends gossip or makes it grow beyond its bounds; each reported
+//! change is relative to what was reported before.
 //!
 //! Start reading with [`Gossip`], then `view.rs`.
 #![forbid(unsafe_code)]
@@ -53,41 +52,41 @@ pub use view::UNREACHABLE_TIMEOUT;
 /// The most entries a peer may publish, and the most that are shown of one.
 pub const MAX_ENTRIES: usize = 20_000;
 
-/// Something that is otherwise now with another peer, or one that passes for us.
+/// A change to another peer, or to a peer that uses our name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// The peer is known and lives; what it published follows, its [`Entry::Peer`] first.
+    /// The peer is known and is alive; what it published follows, its [`Entry::Peer`] first.
     Live {
         /// The peer.
         peer: PeerName,
     },
-    /// The peer says this, in place of what it said on the same topic.
+    /// The peer published this entry, replacing its previous one on the same topic.
     Published {
         /// The peer.
         peer: PeerName,
-        /// What it says.
+        /// The entry.
         entry: Entry,
     },
-    /// The peer does not say this any more.
+    /// The peer withdrew this entry.
     Withdrawn {
         /// The peer.
         peer: PeerName,
-        /// What it last said on the topic.
+        /// Its last entry on the topic.
         entry: Entry,
     },
-    /// The peer left, or was out of reach for [`UNREACHABLE_TIMEOUT`]. All it said was withdrawn before.
+    /// The peer left, or was out of reach for [`UNREACHABLE_TIMEOUT`]. All its entries were withdrawn first.
     Dead {
         /// The peer.
         peer: PeerName,
     },
-    /// Another run with our name is newer than ours, and others take it for us. Comes again while it lives.
+    /// A newer run has our name, and others mistake it for us. Repeated while that run is alive.
     Duplicate {
         /// Its generation.
         generation: u64,
         /// Who it is.
         info: PeerInfo,
     },
-    /// Others know a run with our name that is newer than ours and has left, so they take nothing from us.
+    /// Others know a run with our name that is newer than ours and has left, so they ignore our entries.
     Outrun {
         /// Its generation.
         generation: u64,
@@ -97,10 +96,10 @@ pub enum Change {
 /// Why gossip cannot be started.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// An entry to begin with cannot be published.
+    /// An initial entry cannot be published.
     #[error("an entry cannot be published")]
     Entry(#[from] EncodeEntryError),
-    /// More entries to begin with than a peer may publish.
+    /// There are more initial entries than a peer may publish.
     #[error("{0} entries are more than the {MAX_ENTRIES} a peer may publish")]
     TooMany(usize),
 }

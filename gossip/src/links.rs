@@ -1,6 +1,6 @@
-//! What peers say of their connections, to be found by either end.
+//! Published links, indexed by both ends.
 //!
-//! Both directions are needed: what a peer says of others, and what others say of it. Searching all peers for the
+//! Both directions are needed: a peer's links to others, and their links to it. Searching all peers for the
 //! second would cost O(peers) per entry.
 //!
 //! Invariant: a peer is in `seen` if and only if its link is in `said`.
@@ -13,29 +13,29 @@ use weft_wire::PeerName;
 
 use crate::Link;
 
-/// The connections of all peers as each of them tells of its own.
+/// The links that each peer has published.
 #[derive(Debug, Clone, Default)]
 pub struct Links {
-    /// By who tells, and the peer at the other end: one map for all, since a map for each would be half empty.
+    /// Keyed by publisher and remote peer: a single map, since per-peer maps would be half empty.
     said: BTreeMap<(PeerName, PeerName), Link>,
     /// The same the other way round.
     seen: BTreeSet<(PeerName, PeerName)>,
 }
 
 impl Links {
-    /// `peer` tells of a connection with `to`.
+    /// `peer` published a link to `to`.
     pub fn set(&mut self, peer: PeerName, to: PeerName, link: Link) {
         self.said.insert((peer, to), link);
         self.seen.insert((to, peer));
     }
 
-    /// `peer` tells of no connection with `to` any more.
+    /// `peer` withdrew its link to `to`.
     pub fn unset(&mut self, peer: PeerName, to: PeerName) {
         self.said.remove(&(peer, to));
         self.seen.remove(&(to, peer));
     }
 
-    /// `peer` says nothing any more.
+    /// Removes all links published by `peer`.
     pub fn forget(&mut self, peer: PeerName) {
         let all: Vec<_> = self.of(peer).map(|(to, _)| to).collect();
         for to in all {
@@ -43,20 +43,20 @@ impl Links {
         }
     }
 
-    /// What `peer` says.
+    /// The links published by `peer`.
     pub fn of(&self, peer: PeerName) -> impl Iterator<Item = (PeerName, &Link)> {
         let said = self.said.range(pairs(peer));
         said.map(|((_, to), link)| (*to, link))
     }
 
-    /// What others say of their connections with `peer`.
+    /// The links to `peer` published by others.
     pub fn with(&self, peer: PeerName) -> impl Iterator<Item = &Link> {
         let by = self.seen.range(pairs(peer));
         by.filter_map(|(peer, by)| self.said.get(&(*by, *peer)))
     }
 
-    /// Where others have dialled `peer`, or were told it can be, each once and in order. Nobody can dial
-    /// what is relayed.
+    /// The addresses at which others have dialled `peer` or know that it listens, sorted and
+    /// deduplicated. Relayed links are skipped, since they cannot be dialled.
     pub fn dialled(&self, peer: PeerName) -> Vec<SocketAddr> {
         let dialled = self.with(peer).filter(|link| !link.relayed);
         distinct(dialled.map(|link| link.address))

@@ -1,4 +1,4 @@
-//! What neighbours say to each other, and its bytes.
+//! Gossip messages between neighbours, and their wire format.
 //!
 //! ```text
 //!  message   version (1) | kind (1) | ...                numbers without a length are LEB128
@@ -158,7 +158,7 @@ impl Delta {
         self.blocks.is_empty()
     }
 
-    /// Adds what another one lacks of a run, as far as there is room; whether anything was added.
+    /// Adds as much as fits of what a neighbour lacks of a run; returns whether anything was added.
     ///
     /// Each block says how far its run goes, so what is missing can be requested. The message says whether whole runs
     /// were left out.
@@ -236,7 +236,7 @@ fn read_block<'a>(r: &mut Reader<'a>) -> Result<Block<'a>, Malformed> {
             version,
         });
     }
-    // What is said to be complete is: no write is beyond, and the sender has no less.
+    // Check consistency: no write is beyond `until`, and the sender knows at least that much.
     if version > until || until > known.version {
         return Err(Malformed::unknown("block", 0_u8));
     }
@@ -293,7 +293,7 @@ fn number(r: &mut Reader<'_>, what: &'static str) -> Result<u64, Malformed> {
         }
         value |= bits << shift;
         if byte & 0x80 == 0 {
-            // A number has one spelling.
+            // Each number has only one valid encoding.
             return match byte == 0 && shift > 0 {
                 true => Err(Malformed::unknown(what, byte)),
                 false => Ok(value),

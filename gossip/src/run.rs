@@ -1,7 +1,7 @@
 //! One run of a peer.
 //!
-//! A restarted peer begins to say everything anew, so what it says is kept apart from what it said
-//! before: a run is the peer's name and a generation that grows with each start.
+//! A restarted peer publishes everything again, so its new entries are kept apart from the old
+//! ones: a run is the peer's name and a generation that grows with each start.
 
 use weft_wire::PeerName;
 
@@ -30,7 +30,7 @@ impl Run {
     }
 }
 
-/// Runs are compared in so many parts.
+/// The number of buckets in which runs are compared.
 pub(crate) const BUCKETS: u32 = 64;
 
 /// The rank of `forwarder` among those that could pass changes of `of` on to `to`; the lowest ones do.
@@ -52,7 +52,7 @@ fn mix(bits: u64) -> u64 {
     bits ^ (bits >> 31)
 }
 
-/// How far a run is known: what a peer says to be told the rest.
+/// How much of a run is known; a peer sends this to request the rest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Known {
     /// All writes up to here are known.

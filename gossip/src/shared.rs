@@ -1,10 +1,10 @@
-//! Objects that all peers agree on, without anybody in charge.
+//! Objects that all peers agree on, without a leader.
 //!
 //! A change is made on any host and spreads by gossip. Of two revisions of one object the later one counts, and a
 //! removed object is remembered as removed, so that a peer that was away does not bring it back. Every peer keeps all
 //! objects, but a few publish them: a peer that sees [`PUBLISHERS`] peers with lower names publish the same revision is silent.
 //!
-//! Invariant: two peers that heard the same, in whatever order, have the same objects.
+//! Invariant: two peers that received the same revisions, in any order, have the same objects.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -17,35 +17,35 @@ use weft_wire::PeerName;
 use crate::key::{Entry, Kind};
 use crate::value::Revision;
 
-/// The longest manifest in bytes, so that it can be told in one message.
+/// The longest manifest in bytes, so that it fits one message.
 const MAX_MANIFEST: usize = 5 * 1024;
 /// How many peers publish an object.
 const PUBLISHERS: usize = 3;
 
-/// What can be agreed on.
+/// An object that the cluster can share.
 pub trait Object: Sized {
     /// How entries about such objects are told apart from others.
     const KIND: Kind;
-    /// What they are called.
+    /// The type of their names.
     type Id: Clone + Ord + Display + FromStr;
-    /// The most there are, removed ones included.
+    /// The most objects, removed ones included.
     const MAX: usize = 4096;
 
-    /// What it is called.
+    /// The object's name.
     fn id(&self) -> &Self::Id;
-    /// All of it, as text that [`Object::parse`] reads.
+    /// The whole object, as text that [`Object::parse`] reads.
     fn manifest(&self) -> String;
     /// Reads a manifest; `None` for one of a later release.
     fn parse(manifest: &str) -> Option<Self>;
 }
 
-/// Why an object is not taken.
+/// Why an object is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ApplyError {
     /// There are too many.
     #[error("there are already {0}, the maximum: remove or merge some")]
     Full(usize),
-    /// It cannot be told to others.
+    /// It is too long to publish.
     #[error("it has {0} bytes as JSON, more than {MAX_MANIFEST}: split it into several")]
     TooLong(usize),
 }
@@ -62,7 +62,7 @@ pub struct SharedSet<T: Object> {
 #[derive(Debug, Clone)]
 struct Kept<T> {
     revision: Revision,
-    /// That of the revision, which many others are compared with.
+    /// The revision's digest, cached because many others are compared with it.
     digest: u64,
     object: Option<Arc<T>>,
 }
@@ -87,7 +87,7 @@ impl<T: Object> Default for SharedSet<T> {
 }
 
 impl<T: Object> SharedSet<T> {
-    /// Takes an object in, in place of the one with its name.
+    /// Adds an object, replacing any with the same name.
     ///
     /// # Errors
     /// [`ApplyError`]; then nothing has changed.
@@ -105,7 +105,7 @@ impl<T: Object> SharedSet<T> {
         Ok(())
     }
 
-    /// Takes an object out; whether there was one.
+    /// Removes an object; returns whether it existed.
     pub fn remove(&mut self, id: &T::Id, now: u64) -> bool {
         let is_there = self.get(id).is_some();
         if is_there {
@@ -115,8 +115,8 @@ impl<T: Object> SharedSet<T> {
         is_there
     }
 
-    /// The revision that follows, also after the one that has to make room for it: whatever times peers told of, all
-    /// others take it.
+    /// The next revision, also later than any that is evicted for it, so that all peers accept it whatever times
+    /// others have published.
     fn next(&self, id: &T::Id, now: u64, manifest: Option<Arc<str>>) -> Revision {
         let known = self.revision(id).map(|known| known.since);
         let oldest = || self.oldest_removed().filter(|_| self.is_full());
@@ -125,8 +125,8 @@ impl<T: Object> SharedSet<T> {
         Revision { since, manifest }
     }
 
-    /// Takes over what a peer or the state file says of an object; whether that changes anything. What cannot be read is
-    /// of a later release, and left alone.
+    /// Merges a revision from a peer or the state file; returns whether anything changed. An unreadable manifest comes
+    /// from a later release, and is left alone.
     pub fn merge(&mut self, id: &T::Id, revision: Revision) -> bool {
         let object = match &revision.manifest {
             None => None,
@@ -175,7 +175,7 @@ impl<T: Object> SharedSet<T> {
         }
     }
 
-    /// It does not publish it any more.
+    /// A peer has withdrawn an object.
     pub fn withdrawn(&mut self, peer: PeerName, id: &T::Id) {
         if let Some(told) = self.told.get_mut(&peer) {
             told.remove(id);
@@ -198,23 +198,23 @@ impl<T: Object> SharedSet<T> {
         mine.map(|(id, kept)| Entry::Shared(T::KIND, id.to_string(), kept.revision.clone()))
     }
 
-    /// All that is kept, removed ones included.
+    /// All stored revisions, including removals.
     pub fn revisions(&self) -> impl Iterator<Item = (&T::Id, &Revision)> {
         self.all.iter().map(|(id, kept)| (id, &kept.revision))
     }
 
-    /// The objects that hold, each with the time since when, in Unix seconds.
+    /// The current objects, each with the time it was applied, in Unix seconds.
     pub fn objects(&self) -> impl Iterator<Item = (&Arc<T>, u64)> {
         let all = self.all.values();
         all.filter_map(|kept| Some((kept.object.as_ref()?, kept.revision.since)))
     }
 
-    /// How one is kept, or that it is removed.
+    /// The stored revision of an object, which may be a removal.
     pub fn revision(&self, id: &T::Id) -> Option<&Revision> {
         self.all.get(id).map(|kept| &kept.revision)
     }
 
-    /// One of them.
+    /// The object with this name.
     pub fn get(&self, id: &T::Id) -> Option<&T> {
         self.all.get(id)?.object.as_deref()
     }

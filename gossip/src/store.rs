@@ -1,12 +1,12 @@
-//! What each run of each peer says, by key, with the version each key was written at.
+//! The entries of each run of each peer, by key, with the version at which each key was written.
 //!
 //! A run counts its writes: every set and every deletion gets the next version. Whoever holds a run up
 //! to version v has all its writes up to v, so what it lacks is all above v. A deleted key stays as a
 //! *tombstone*, so that the deletion is told too, until it is *collected*; who lacks a collected
 //! tombstone is told the run from the beginning, and forgets what it had.
 //!
-//! Invariants: a run holds at most [`MAX_KEYS`] keys, there are at most [`MAX_RUNS`] runs, and no more is
-//! taken in beyond [`MAX_HELD`] bytes of all runs, so that a peer gone mad does not fill the memory of all others.
+//! Invariants: a run holds at most [`MAX_KEYS`] keys, there are at most [`MAX_RUNS`] runs, and nothing is accepted
+//! beyond [`MAX_HELD`] bytes of all runs, so that a misbehaving peer cannot fill the memory of all others.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -23,12 +23,12 @@ pub(crate) const MAX_RUNS: usize = 4_000;
 pub(crate) const MAX_KEYS: usize = MAX_ENTRIES + MAX_TOMBSTONES;
 /// The most tombstones of one run; the oldest is collected for the next one.
 const MAX_TOMBSTONES: usize = 20_000;
-/// So many bytes are held, counted with what they cost in memory; then nothing more is taken in.
+/// The most bytes held, counted by their cost in memory; nothing more is accepted beyond that.
 pub(crate) const MAX_HELD: usize = 128 << 20;
 /// What a key costs in memory besides its bytes and its value's.
 const KEY_COST: usize = 200;
-/// How long tombstones and unreachable peers are remembered, so that peers cut off for less are told
-/// differences only.
+/// How long tombstones and unreachable peers are remembered, so that peers cut off for less only
+/// need the differences.
 pub(crate) const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(5 * 60);
 
 /// All runs that were heard of, our own included.
@@ -37,7 +37,7 @@ pub(crate) struct Store {
     runs: BTreeMap<Run, State>,
     /// Bytes of all runs.
     held: usize,
-    /// Keys of runs that have as many as they may, since this was last asked.
+    /// Keys rejected since the last query because their run was full.
     left_out: u64,
 }
 
@@ -47,22 +47,22 @@ pub(crate) struct State {
     keys: BTreeMap<Arc<str>, Item>,
     /// The same by version.
     writes: BTreeMap<u64, Arc<str>>,
-    /// When each tombstone came to be here.
+    /// When each tombstone was stored here.
     tombstones: BTreeMap<u64, Instant>,
     known: Known,
     /// Bytes of all keys, see [`MAX_HELD`].
     size: usize,
 }
 
-/// What stands under a key.
+/// The value stored under a key.
 #[derive(Debug)]
 struct Item {
     version: u64,
-    /// None of a deleted key.
+    /// `None` for a deleted key.
     value: Option<Arc<str>>,
 }
 
-/// What came of a block.
+/// The result of applying a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Applied {
     /// Nothing in it was new.
@@ -110,7 +110,7 @@ impl Store {
         }
     }
 
-    /// Takes in what another peer says of a run.
+    /// Applies a block received from another peer.
     pub(crate) fn apply(&mut self, block: &Block<'_>, now: Instant) -> Applied {
         let is_known = self.runs.contains_key(&block.run);
         if !is_known && block.since > 0 {
@@ -129,7 +129,7 @@ impl Store {
         applied
     }
 
-    /// How many keys found no room since this was last asked.
+    /// How many keys were rejected for lack of room since the last call.
     pub(crate) fn take_left_out(&mut self) -> u64 {
         std::mem::take(&mut self.left_out)
     }
@@ -153,13 +153,13 @@ impl State {
         self.known
     }
 
-    /// Keys that hold something, in order.
+    /// The keys that have a value, in order.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>)> {
         let held = self.keys.iter();
         held.filter_map(|(key, item)| Some((key, item.value.as_ref()?)))
     }
 
-    /// What stands under a key: nothing, a tombstone, or a value.
+    /// The state of a key: nothing, a tombstone, or a value.
     pub(crate) fn get(&self, key: &str) -> Option<Option<&str>> {
         let item = self.keys.get(key)?;
         Some(item.value.as_deref())
@@ -169,7 +169,7 @@ impl State {
         self.keys.len() - self.tombstones.len()
     }
 
-    /// Keys that hold something and begin so.
+    /// The keys that have a value and this prefix.
     pub(crate) fn prefixed<'a>(
         &'a self,
         prefix: &'a str,
@@ -215,7 +215,7 @@ impl State {
 
     fn apply(&mut self, block: &Block<'_>, left_out: &mut u64, now: Instant) -> Applied {
         let before = self.known.version;
-        // Deletions we missed are collected there: what we hold may be deleted, and is told anew.
+        // The sender has collected deletions that we missed: our copy may hold deleted keys, so it is sent anew.
         if block.since == 0 && before > 0 && before < block.collected {
             *self = Self::default();
             self.known.collected = block.collected;
@@ -243,7 +243,7 @@ impl State {
         }
     }
 
-    /// All writes another one lacks that knows the run so far, in order; and from where on they are.
+    /// The writes that a peer at `theirs` lacks, in order, and the version after which they start.
     pub(crate) fn writes_since(&self, theirs: Known) -> (u64, impl Iterator<Item = Set<'_>>) {
         let follows =
             theirs.version >= self.known.collected || theirs.collected >= self.known.collected;
@@ -262,7 +262,7 @@ impl State {
         (since, sets)
     }
 
-    /// The keys written after this version, in order, and what stands under them.
+    /// The keys written after this version, in order, and their values.
     pub(crate) fn changed_since(
         &self,
         version: u64,

@@ -1,4 +1,4 @@
-//! What entries say beside their keys: text of `field=value` pairs, each read back by the type that writes it.
+//! The values of entries: `field=value` pairs, each parsed by the type that writes it.
 //!
 //! Fields that are not known are skipped, so that a newer version may add some.
 
@@ -17,7 +17,7 @@ use crate::text::{Fields, escape, is_hex, unescape};
 /// Who a peer is and where it can be reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// Its name for people.
+    /// Its human-readable name.
     pub nickname: Nickname,
     /// The number of this run of it.
     pub uid: PeerUid,
@@ -33,11 +33,11 @@ pub struct PeerInfo {
     pub started: u64,
     /// Which node of which Kubernetes cluster it runs on, as `CLUSTER/NODE`; at most [`PeerInfo::MAX_NODE`] bytes.
     pub node: Option<String>,
-    /// Its default range of each family; none if it has no range or does not tell.
+    /// Its default range of each family; none if it has no range or does not publish it.
     pub ranges: Vec<DefaultRange>,
 }
 
-/// The range that a peer's containers get addresses of unless they ask for another.
+/// The range from which a peer's containers get addresses by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DefaultRange {
     /// Its first address.
@@ -61,7 +61,7 @@ pub struct Link {
     pub relayed: bool,
 }
 
-/// What a peer says of a MAC on its host.
+/// What a peer publishes about a MAC on its host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Binding {
     /// Whether it belongs to a container that was attached there, rather than being merely seen.
@@ -70,7 +70,7 @@ pub struct Binding {
     pub addresses: Vec<IpAddr>,
 }
 
-/// What a peer says of a password. All peers have one, or they would not hear of another.
+/// What a peer publishes about a password. Every peer has one already, or it would not receive another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PasswordEntry {
     /// The key made from it; none once it is removed.
@@ -79,7 +79,7 @@ pub struct PasswordEntry {
     pub since: u64,
 }
 
-/// A revision of an object, as it is kept and told.
+/// A revision of an object, as stored and published.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision {
     /// When it was applied or removed, Unix seconds; never earlier than the revision before.
@@ -95,7 +95,7 @@ impl Revision {
     }
 }
 
-/// What a peer says of a container of its own, where policies ask for it.
+/// What a peer publishes about one of its containers, if policies need it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerEntry {
     /// The labels that policies ask for. No key holds a `=`.
@@ -104,7 +104,7 @@ pub struct ContainerEntry {
     pub addresses: Vec<IpAddr>,
 }
 
-/// What a peer says of a gateway that it may carry.
+/// What a peer publishes about a gateway that it may carry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CarrierEntry {
     /// Whether it could take over now; without trouble it will soon.
@@ -139,7 +139,7 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-/// Text that is no entry of ours. Whatever holds it is skipped and counted.
+/// Why a text is not a valid entry. Such entries are skipped and counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ParseEntryError {
     /// The key starts like one of ours, but its parts are wrong or spelt another way.
@@ -181,7 +181,7 @@ impl fmt::Display for PeerInfo {
 }
 
 impl PeerInfo {
-    /// The most addresses a peer tells of itself.
+    /// The most addresses that a peer publishes for itself.
     pub const MAX_ADDRESSES: usize = 64;
     /// The longest version text, in bytes.
     pub const MAX_VERSION: usize = 64;
@@ -245,7 +245,7 @@ impl fmt::Display for Link {
             f,
             "established={established} outbound={outbound} address={address}"
         )?;
-        // Most connections have neither, and all peers keep this of all.
+        // Most connections have neither field, and every peer stores every link.
         if let Some(datagrams) = self.datagrams {
             write!(f, " datagrams={datagrams}")?;
         }

@@ -1,16 +1,16 @@
-//! What is shown of other peers: one run each, compared with what was shown before.
+//! The reported view of other peers: one run each, compared with what was reported before.
 //!
 //! * A peer is shown by its newest run that holds its `peer` entry. A run writes that entry last of
 //!   all it starts with, so a restarted peer takes over from its old self complete, and what it still
 //!   has is never withdrawn in between. A run that deleted its `peer` entry has left.
-//! * A peer is *within reach* while it is our neighbour, or joined with us over connections that both
-//!   their ends tell of and that are not relayed: then word of it would come. An unreachable peer stays for
-//!   [`UNREACHABLE_TIMEOUT`], in case it is only restarting. Its run is remembered for [`TOMBSTONE_LIFETIME`].
+//! * A peer is *within reach* while it is our neighbour, or connected to us through unrelayed links that both
+//!   ends publish, so that its updates would arrive. An unreachable peer stays for [`UNREACHABLE_TIMEOUT`], in
+//!   case it is only restarting. Its run is remembered for [`TOMBSTONE_LIFETIME`].
 //!
 //! No peer is kept alive by hearsay: when it dies, its neighbours withdraw their links to it, and no path leads there
 //! any more. But the last entries of an unreachable peer may be outdated. They count again only when a neighbour
 //! *advertises* that peer, as it does for peers within its own reach, and we know as much of it as the neighbour does.
-//! Every peer advertises itself, so the word starts from the living; for a dead peer nobody starts it.
+//! Every peer advertises itself, so advertisements only originate from live peers.
 //!
 //! Invariants: per peer, `Live` comes before all else and `Dead` after all is withdrawn; every
 //! `Withdrawn` was `Published`; no more than [`MAX_ENTRIES`] of a peer are shown.
@@ -42,11 +42,11 @@ pub(crate) struct View {
     us: PeerName,
     neighbours: BTreeSet<PeerName>,
     peers: BTreeMap<PeerName, Peer>,
-    /// When who is within reach was last found out from nothing.
+    /// When reachability was last computed from scratch.
     searched: Option<Instant>,
-    /// Somebody may be out of reach.
+    /// A peer may have become unreachable.
     stale: bool,
-    /// Peers that are out of reach and told of since the last look.
+    /// Unreachable peers that were advertised since the last pass.
     told: BTreeSet<PeerName>,
 }
 
@@ -64,17 +64,17 @@ pub(crate) struct ViewChanges {
 
 #[derive(Debug)]
 struct Peer {
-    /// The newest run there is word of.
+    /// The newest run that we have heard of.
     latest: Run,
-    /// The newest that has come whole, or has left.
+    /// The newest run that has arrived in full, or has left.
     newest: Option<(Run, Membership)>,
     /// Whom it has a connection with, and whether frames flow over it.
     links: BTreeMap<PeerName, bool>,
-    /// What that was read from.
+    /// The run and version that `links` was read from.
     links_at: Option<(Run, u64)>,
     /// Since when it is out of reach, if it is.
     lost: Option<Instant>,
-    /// A neighbour has told of it since.
+    /// A neighbour has advertised it since then.
     is_told: bool,
     /// It was within reach once.
     was_reached: bool,
@@ -116,7 +116,7 @@ impl View {
         }
     }
 
-    /// The newest run of a peer that has come whole, or has left.
+    /// The newest run of a peer that has arrived in full, or has left.
     pub(crate) fn newest(&self, peer: PeerName) -> Option<Run> {
         let (run, _) = self.peers.get(&peer)?.newest?;
         Some(run)
@@ -130,7 +130,7 @@ impl View {
             .map(|peer| peer.latest)
     }
 
-    /// A neighbour tells of a run that we know as far; whether that is something new.
+    /// A neighbour advertises a run at a version that we already have; returns whether that is new.
     pub(crate) fn note_told(&mut self, run: Run) -> bool {
         let peer = self.peers.get_mut(&run.name);
         let Some(peer) = peer.filter(|peer| peer.lost.is_some() && peer.latest <= run) else {
@@ -143,25 +143,25 @@ impl View {
         is_new
     }
 
-    /// Whether `peer` tells of a connection with `other`, as far as its word counts.
+    /// Whether `peer` publishes a link to `other`, provided that its entries still count.
     fn is_linked(&self, peer: PeerName, other: PeerName) -> bool {
         self.link(peer, other).is_some()
     }
 
-    /// The connection of `peer` with `other` as it tells of it: whether frames flow.
+    /// The link from `peer` to `other` as `peer` publishes it: whether frames flow.
     fn link(&self, peer: PeerName, other: PeerName) -> Option<bool> {
         let peer = self.peers.get(&peer).filter(|peer| peer.counts());
         peer?.links.get(&other).copied()
     }
 
-    /// Whether a run with our name lives: it and others tell of a connection that cannot be ours.
+    /// Whether a run with our name is alive: it and another peer publish a link that cannot be ours.
     pub(crate) fn is_alive(&self, run: Run, state: &State) -> bool {
         let theirs = links_of(state).into_keys();
         let mut theirs = theirs.filter(|other| !self.neighbours.contains(other));
         theirs.any(|other| self.is_reached(other) && self.is_linked(other, run.name))
     }
 
-    /// Looks at the peers whose runs changed, and at what time has done to the others.
+    /// Reviews the peers whose runs changed, and applies timeouts to the others.
     pub(crate) fn look(
         &mut self,
         store: &Store,
@@ -170,7 +170,7 @@ impl View {
     ) -> ViewChanges {
         let mut told = ViewChanges::default();
         let mut open: BTreeSet<PeerName> = changed.clone();
-        // Of ourselves there is nothing to tell.
+        // We report nothing about ourselves.
         open.remove(&self.us);
         for name in &open {
             self.read(*name, store, now, &mut told.forgotten);
@@ -233,7 +233,7 @@ impl View {
         self.neighbours.contains(&name) || self.peers.get(&name).is_some_and(is_there)
     }
 
-    /// Adds the peers that what is new puts within reach; they are to be told of.
+    /// Adds the peers that the changes make reachable, and marks them for reporting.
     fn extend_reach(
         &mut self,
         ends: BTreeSet<PeerName>,
@@ -267,7 +267,7 @@ impl View {
         }
     }
 
-    /// Finds the peers within reach; those that were not, or are not any more, are to be told of.
+    /// Finds the reachable peers, and marks those whose reachability changed for reporting.
     fn find_reach(&mut self, now: Instant, open: &mut BTreeSet<PeerName>, back: &mut Vec<Run>) {
         let mut reached = self.neighbours.clone();
         let mut ends: Vec<_> = reached.iter().copied().collect();
@@ -293,12 +293,12 @@ impl View {
 }
 
 impl Peer {
-    /// Whether it is to be believed what it last said of its connections.
+    /// Whether its last published links can still be trusted.
     fn counts(&self) -> bool {
         self.lost.is_none() || self.is_told
     }
 
-    /// Takes over whom a run tells of a connection with; whether there is one less.
+    /// Updates the links from a run's entries; returns whether any was removed.
     fn read_links(&mut self, run: Run, state: &State, membership: Membership) -> bool {
         let known = state.known();
         let before = self.links_at.replace((run, known.version));
@@ -327,7 +327,7 @@ impl Peer {
         is_less
     }
 
-    /// It is within reach from here on; its run if others may have taken it for gone.
+    /// Marks it reachable; returns its run if others may have considered it gone.
     fn reach(&mut self) -> Option<Run> {
         self.lost = None;
         std::mem::replace(&mut self.was_reached, true).then_some(self.latest)
@@ -345,13 +345,13 @@ impl Peer {
         };
         match self.newest {
             Some((run, Membership::Here)) if live => self.show(run, store, told),
-            // Its keys are on their way to us, again after we missed too much: what was told stands.
+            // Its keys are being resent because we missed too much: keep what was reported.
             None if live => {}
             Some(_) | None => self.bury(&mut told.changes),
         }
     }
 
-    /// Tells how `run` differs from what was told of its peer.
+    /// Reports how `run` differs from what was last reported for its peer.
     fn show(&mut self, run: Run, store: &Store, told: &mut ViewChanges) {
         let Some(state) = store.get(run) else {
             return;
@@ -365,8 +365,8 @@ impl Peer {
                 entries: BTreeMap::new(),
             }
         });
-        // An older run is never gone back to. A version going down is a run being told to us anew,
-        // because we missed too much: it is complete when the version is where it was.
+        // Never go back to an older run. A lower version means that the run is being resent because
+        // we missed too much: it is complete once it reaches the previous version.
         let older = run < shown.run || (run == shown.run && known.version < shown.known.version);
         if older || (run == shown.run && known == shown.known) {
             return;
@@ -396,7 +396,7 @@ impl Peer {
 }
 
 impl ReportedPeer {
-    /// Tells what was written since.
+    /// Reports the writes after `since`.
     fn follow(&mut self, peer: PeerName, since: u64, state: &State, told: &mut ViewChanges) {
         for (key, value) in state.changed_since(since) {
             let Some(value) = value else {
@@ -414,7 +414,7 @@ impl ReportedPeer {
         }
     }
 
-    /// Tells how the whole of it is otherwise.
+    /// Reports the differences found by comparing the whole run.
     fn differ(&mut self, peer: PeerName, state: &State, told: &mut ViewChanges) {
         let fresh: BTreeMap<_, _> = state.entries().take(MAX_ENTRIES).collect();
         told.ignored += (state.len() - fresh.len()) as u64;
@@ -425,7 +425,7 @@ impl ReportedPeer {
             }
             keep
         });
-        // Who it is comes before what it has.
+        // The `peer` entry comes before the others.
         let first = fresh.get_key_value(&Arc::from(PEER));
         let rest = fresh.iter().filter(|(key, _)| &****key != PEER);
         for (key, value) in first.into_iter().chain(rest) {
@@ -450,7 +450,7 @@ impl ReportedPeer {
     }
 }
 
-/// None of a run whose `peer` entry has not come yet.
+/// `None` for a run whose `peer` entry has not arrived yet.
 fn membership(state: &State) -> Option<Membership> {
     match state.get(PEER)? {
         Some(_) => Some(Membership::Here),
@@ -458,7 +458,7 @@ fn membership(state: &State) -> Option<Membership> {
     }
 }
 
-/// Whom a run tells of a connection with that carries gossip.
+/// The peers to which a run publishes a link that carries gossip.
 fn links_of(state: &State) -> BTreeMap<PeerName, bool> {
     let entries = state.prefixed(LINKS);
     entries
@@ -466,8 +466,8 @@ fn links_of(state: &State) -> BTreeMap<PeerName, bool> {
         .collect()
 }
 
-/// Whom an entry tells of a connection with, and whether frames flow over it: gossip may in any case. Not
-/// over one that is relayed, which is for frames alone.
+/// The remote peer of a link entry, and whether frames flow; gossip may flow either way. `None` for a
+/// relayed link, which carries frames only.
 fn gossip_link(key: &str, value: &str) -> Option<(PeerName, bool)> {
     let Entry::Link(peer, link) = read(key, value)? else {
         return None;
@@ -475,7 +475,7 @@ fn gossip_link(key: &str, value: &str) -> Option<(PeerName, bool)> {
     (!link.relayed).then_some((peer, link.established))
 }
 
-/// Whom a connection is with that a key stands for.
+/// The remote peer that a link key names.
 fn link_of(key: &str) -> Option<PeerName> {
     let peer = key.strip_prefix(LINKS)?.parse().ok()?;
     (Topic::Link(peer).key() == key).then_some(peer)

@@ -5,8 +5,8 @@
 //! each pair of peers, so that the load is shared. With two forwarders there are meshes in which three peers each rely
 //! on the other two, and none gets the change.
 //!
-//! A connection over which no frames flow does not count: mostly it has just begun, but it may be dead, and then who
-//! noticed first would tell somebody who hears nothing, and does not know it.
+//! A connection that carries no frames does not count. Usually it is new, but it may be dead, and the first peer to
+//! notice would then send to a peer that receives nothing and does not know it.
 //!
 //! Invariant: where all agree on who is connected with whom, three forward, or all if there are fewer.
 
@@ -19,7 +19,7 @@ use crate::run::forwarder_rank;
 const FORWARDERS: usize = 3;
 
 impl View {
-    /// Whether `a` and `b` hear each other: both tell of a connection over which frames flow.
+    /// Whether `a` and `b` hear each other: both publish a connection over which frames flow.
     pub(crate) fn are_linked(&self, a: PeerName, b: PeerName) -> bool {
         [self.link(a, b), self.link(b, a)] == [Some(true); 2]
     }
