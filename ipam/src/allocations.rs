@@ -135,7 +135,7 @@ impl Space {
         self.used.len()
     }
 
-    /// Gives an address to a container. No other container may hold it if it is of the pool.
+    /// Gives an address to a container. No other container may hold it if it is in the pool.
     pub(crate) fn hold(&mut self, container: &ContainerId, addr: Addr, holding: Holding) {
         if self.pool.contains(addr) {
             let before = self.used.insert(addr, container.clone());
@@ -155,7 +155,7 @@ impl Space {
         }
     }
 
-    /// Frees an address; whether the container held it.
+    /// Frees an address; returns whether the container held it.
     pub(crate) fn free(&mut self, container: &ContainerId, addr: Addr) -> bool {
         let Some(held) = self.held.get_mut(container) else {
             return false;

@@ -59,7 +59,7 @@ pub struct Allocator {
     pub(crate) config: Config,
     pub(crate) rng: ChaCha20Rng,
     pub(crate) ring: Option<Ring>,
-    /// Always that of `ring`.
+    /// Always the digest of `ring`.
     pub(crate) digest: Digest,
     pub(crate) space: Space,
     pub(crate) returning: Returning,
@@ -97,7 +97,7 @@ impl Allocator {
     /// The first events may be an announcement and conflicts from before.
     ///
     /// # Errors
-    /// The saved state is of another pool or peer or damaged, or the configuration makes no sense.
+    /// The saved state is damaged or belongs to another pool or peer, or the configuration is invalid.
     pub fn new(
         config: Config,
         saved: Option<Saved>,
@@ -265,10 +265,10 @@ impl Allocator {
         }
     }
 
-    /// Another peer's allocator sent this.
+    /// Handles a message from another peer's allocator.
     ///
     /// # Errors
-    /// It is malformed. It is counted, and nothing else changes.
+    /// The message is malformed. It is counted, and nothing else changes.
     pub fn handle_message(
         &mut self,
         from: PeerName,
@@ -288,7 +288,7 @@ impl Allocator {
         done
     }
 
-    /// The time of [`Self::poll_timeout`] has come.
+    /// Call this when the deadline from [`Self::poll_timeout`] is reached.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.work(now);
     }
@@ -375,7 +375,7 @@ impl Allocator {
         self.announce();
     }
 
-    /// Takes on a ring that was made here, and sends it to every live peer.
+    /// Adopts a ring that was made here, and sends it to every live peer.
     pub(crate) fn publish_ring(&mut self, ring: Ring, now: Instant) {
         self.set_ring(ring, now);
         for peer in self.live() {

@@ -1,7 +1,6 @@
 //! How the fields of messages and of the saved state are written and read, each type in one place.
 //!
-//! An address is as long as its family has it. That is the family of the pool, unless another one is written in
-//! front.
+//! An address has the length of its family, which is the pool's family unless another one is written in front.
 
 use std::net::Ipv4Addr;
 
@@ -227,7 +226,7 @@ pub(crate) const fn unknown(what: &'static str, value: u64) -> Malformed {
     Malformed::Unknown { what, value }
 }
 
-/// An address that cannot be where it is. The error has its last 64 bits, which tell it from others.
+/// An address that is invalid in its position. The error holds its last 64 bits, which identify it.
 pub(crate) fn unexpected(what: &'static str, addr: Addr) -> Malformed {
     let [.., a, b, c, d, e, f, g, h] = addr.to_bits().to_be_bytes();
     unknown(what, u64::from_be_bytes([a, b, c, d, e, f, g, h]))

@@ -1,10 +1,10 @@
-//! The messages between allocators, and their bytes.
+//! The messages between allocators, and their wire format.
 //!
 //! ```text
 //!  | version (1) | family (1) | pool: first address (4 or 16), prefix (1) | kind (1) | fields of that kind ... |
 //! ```
 //!
-//! All addresses of a message are of its pool's family, IPv4 (4) or IPv6 (6), and as long as that has them.
+//! All addresses of a message are of its pool's family, IPv4 (4) or IPv6 (6), and have that family's length.
 //!
 //! Messages may be lost, repeated, reordered and delayed, so nothing depends on a single one. A grant, for
 //! example, is only a changed owner in a [`Message::Ring`]. A message that refers to a ring names it, so a late
@@ -41,7 +41,7 @@ pub(crate) enum Message {
     Sync { nonce: u32, digest: Digest },
     /// We have the same ring, or neither has one.
     Same { nonce: u32 },
-    /// Our ring. The nonce is 0 if this answers no question.
+    /// Our ring. The nonce is 0 if this is unsolicited.
     Ring { nonce: u32, ring: Option<Ring> },
     /// Grant us space in this subnet.
     Space { ring: RingId, subnet: Cidr },
@@ -59,7 +59,7 @@ pub(crate) enum Message {
         addrs: Vec<Addr>,
         why: Denial,
     },
-    /// We changed over to this ring, which has this digest now. Tell us when you have too, and have settled
+    /// We switched to this ring, which has this digest now. Tell us when you have too, and have settled
     /// your addresses.
     Adopted { ring: RingId, digest: Digest },
     /// We have that ring, with this digest, and none of our addresses is unsettled.
@@ -142,7 +142,7 @@ impl Message {
     /// Reads a message about our pool.
     ///
     /// # Errors
-    /// It is cut short, about another pool, of an unknown kind, or holds what cannot be.
+    /// The message is truncated, about another pool, of an unknown kind, or holds invalid values.
     pub(crate) fn parse(bytes: &[u8], pool: Cidr) -> Result<Self, Malformed> {
         let mut bytes = Reader::new(bytes);
         let theirs = read_head(&mut bytes)?;
@@ -185,7 +185,7 @@ impl Field for Vec<Addr> {
 /// The pool a message is about.
 ///
 /// # Errors
-/// It is cut short, of another version, or names what is no pool.
+/// The message is truncated, of another version, or names an invalid pool.
 pub(crate) fn pool_of(bytes: &[u8]) -> Result<Cidr, Malformed> {
     read_head(&mut Reader::new(bytes))
 }

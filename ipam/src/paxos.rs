@@ -215,7 +215,7 @@ impl<V: Clone> Proposer<V> {
         }
     }
 
-    /// A peer accepted our value; whether that was in the current attempt.
+    /// A peer accepted our value; returns whether that was in the current attempt.
     pub(crate) fn handle_accepted(&mut self, from: PeerName, ballot: Ballot) -> bool {
         match self.phase_of(ballot) {
             Some(Phase::Accepting { accepted, .. }) => {

@@ -66,7 +66,7 @@ pub struct PoolsConfig {
 /// Why a pool cannot be added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum AddPoolError {
-    /// Containers cannot have addresses of it.
+    /// It cannot be used for container addresses.
     #[error("no addresses can be given out of the range {pool}: {why}")]
     Unfit {
         /// The pool.
@@ -104,7 +104,7 @@ pub struct Pools {
     reachable: BTreeSet<PeerName>,
     /// Pools of other peers that cannot be ours too, and why.
     conflicting: BTreeMap<(Cidr, PeerName), AddPoolError>,
-    /// How many of these there was no room for.
+    /// How many conflicting pools were not recorded for lack of room.
     left_out: u64,
     /// Pools that were removed, and until when only an objection brings them back.
     gone: BTreeMap<Cidr, Instant>,
@@ -117,7 +117,7 @@ impl Pools {
     /// Creates the configured pools and restores the saved ones. All randomness comes from the seed.
     ///
     /// # Errors
-    /// A saved state is another peer's or damaged, or the configuration makes no sense.
+    /// A saved state is another peer's or damaged, or the configuration is invalid.
     pub fn new(
         config: PoolsConfig,
         saved: Vec<Saved>,
@@ -333,16 +333,16 @@ impl Pools {
         }
     }
 
-    /// A peer announces no ring of this pool any more.
+    /// A peer no longer announces a ring for this pool.
     pub fn handle_digest_gone(&mut self, peer: PeerName, pool: Cidr) {
         self.conflicting.remove(&(pool, peer));
     }
 
-    /// Another peer's allocator sent this. A message about a pool that cannot be ours too is dropped; see
-    /// [`Self::conflicting`].
+    /// Handles a message from another peer's allocator. A message about a pool that cannot be ours too is
+    /// dropped; see [`Self::conflicting`].
     ///
     /// # Errors
-    /// It is malformed. It is counted, and nothing else changes.
+    /// The message is malformed. It is counted, and nothing else changes.
     pub fn handle_message(
         &mut self,
         from: PeerName,
@@ -359,7 +359,7 @@ impl Pools {
         }
     }
 
-    /// The time of [`Self::poll_timeout`] has come.
+    /// Call this when the deadline from [`Self::poll_timeout`] is reached.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.allocators
             .values_mut()

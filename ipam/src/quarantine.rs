@@ -89,7 +89,7 @@ impl Quarantines {
         self.refresh();
     }
 
-    /// Ends the quarantines that are over; whether there were any.
+    /// Ends the quarantines that are over; returns whether there were any.
     pub(crate) fn expire(&mut self, uptime: Duration) -> bool {
         let before = self.lists.len();
         self.lists.retain(|list| uptime < list.until);

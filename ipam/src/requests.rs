@@ -163,7 +163,7 @@ pub enum RemovePoolError {
         /// The pool.
         pool: Cidr,
     },
-    /// A container of this host has an address of it.
+    /// A container of this host has an address in the pool.
     #[error("{by} holds {addr} of the address range {pool}: detach it first")]
     InUse {
         /// The pool.
@@ -173,7 +173,7 @@ pub enum RemovePoolError {
         /// The container that holds it.
         by: ContainerId,
     },
-    /// A container of this host waits for an address of it.
+    /// A container of this host is waiting for an address in the pool.
     #[error("a container of this host waits for an address of {pool}: `weft status ipam` names it")]
     Awaited {
         /// The pool.

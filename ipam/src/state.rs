@@ -1,11 +1,11 @@
-//! The saved state of an allocator, and its bytes.
+//! The saved state of an allocator, and its binary format.
 //!
 //! ```text
 //!  | "WRNG" | format (1) | us (6) | pool (6 or 18) | ring flag (1), ring | allocations | acceptor | votes | quarantines | hash (16) |
 //! ```
 //!
-//! The hash is of everything before it. Invariant: `parse(emit(x)) == x`, and nothing of a damaged state is
-//! used.
+//! The hash covers everything before it. Invariant: `parse(emit(x)) == x`, and no part of a damaged state
+//! is used.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -80,7 +80,7 @@ pub struct Allocation {
 /// Why an allocator cannot start.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum LoadError {
-    /// The state is of another pool.
+    /// The state belongs to another pool.
     #[error(
         "the saved ring is for the range {saved}, not {pool}: start with that range, or reset first"
     )]
@@ -90,7 +90,7 @@ pub enum LoadError {
         /// The configured pool.
         pool: Cidr,
     },
-    /// The state is of another peer.
+    /// The state belongs to another peer.
     #[error("the saved ring is of peer {saved}, not {us}: start under that name, or reset first")]
     OtherPeer {
         /// The peer in the state.
@@ -109,7 +109,7 @@ pub enum LoadError {
         /// Its address.
         addr: Addr,
     },
-    /// Containers cannot have addresses of the pool.
+    /// The pool cannot be used for container addresses.
     #[error("invalid range {pool} - {why}")]
     Unfit {
         /// The pool.
@@ -158,7 +158,7 @@ impl Saved {
         bytes
     }
 
-    /// The format of a state, if that is another one than ours.
+    /// The format version of a state, if it differs from ours.
     pub fn unknown_format(bytes: &[u8]) -> Option<u8> {
         let (format, _) = bytes.strip_prefix(&MAGIC)?.split_first()?;
         Some(*format).filter(|format| *format != FORMAT)
@@ -167,7 +167,7 @@ impl Saved {
     /// Reads a state.
     ///
     /// # Errors
-    /// It is cut short, changed, or of another format.
+    /// The state is truncated, corrupt, or in another format.
     pub fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
         let what = "saved ring";
         let (body, check) = bytes

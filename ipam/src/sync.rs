@@ -9,8 +9,8 @@
 //!                 +--- we put a claim in the ring ----+
 //! ```
 //!
-//! A peer that announces another digest than ours is a *suspect*. We ask one suspect at a time, because the
-//! first answer usually makes our ring equal to those of the others.
+//! A peer that announces a digest that differs from ours is a *suspect*. We ask one suspect at a time,
+//! because the first answer usually makes our ring equal to those of the others.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -94,7 +94,7 @@ impl Sync {
         }
     }
 
-    /// A peer answered, and has the same ring as we.
+    /// A peer answered, and has the same ring as ours.
     pub(crate) fn handle_answer(&mut self, peer: PeerName, nonce: u32) {
         if let Some(barrier) = self.neighbours.get_mut(&peer)
             && matches!(barrier, Barrier::Asking { nonce: asked, .. } if *asked == nonce)
@@ -119,7 +119,7 @@ impl Sync {
         }
     }
 
-    /// The questions that are due: the peer and the nonce.
+    /// The requests that are due: the peer and the nonce.
     pub(crate) fn questions(
         &mut self,
         ours: Digest,
@@ -164,7 +164,7 @@ impl Sync {
             .collect()
     }
 
-    /// When [`Self::questions`] has some again.
+    /// When [`Self::questions`] next has requests to send.
     pub(crate) fn deadline(&self, live: impl Fn(PeerName) -> bool) -> Option<Instant> {
         let barriers = self
             .neighbours

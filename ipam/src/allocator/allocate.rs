@@ -11,7 +11,7 @@ use crate::allocations::{ContainerId, Hold, Holding};
 use crate::message::Denial;
 use crate::requests::{AddressRequest, Answer, MAX_PENDING, Pending, RequestError, RequestId};
 
-/// What is the same for all requests of one pass.
+/// State shared by all requests of one pass.
 struct Pass {
     /// Addresses are settling, so nothing new is given out.
     settling: bool,

@@ -62,7 +62,7 @@ struct Asked {
 }
 
 impl Lease {
-    /// There is another ring: earlier acknowledgements are void.
+    /// The ring was replaced: earlier acknowledgements are void.
     pub(crate) fn clear(&mut self) {
         self.electors.clear();
         self.of = None;

@@ -5,7 +5,7 @@
 //! and our container has lost it. Until all are settled, this host gives out no new address and opens no
 //! barrier.
 //!
-//! A peer that changes over to another ring also *awaits* the owners in the old ring and all peers then within
+//! A peer that switches to another ring also *awaits* the owners in the old ring and all peers then within
 //! reach, because their containers are reachable through it. Each of them that is within reach is asked until
 //! it says that it has settled its own addresses. A peer that hears of a takeover does the same with those
 //! within reach that were taken over.
@@ -92,7 +92,7 @@ impl Settling {
 }
 
 impl Allocator {
-    /// Changes over to the ring that survives.
+    /// Switches to the ring that survives.
     pub(crate) fn adopt_ring(&mut self, ours: &Ring, theirs: Ring, now: Instant) {
         let us = self.config.us;
         let owners = ours.owners().into_keys().filter(|peer| *peer != us);
@@ -304,9 +304,9 @@ impl Allocator {
         self.settling.grace = Some(now + REACH_DELAY);
     }
 
-    /// A peer changed over to this ring, or heard that we were taken over, and waits for us. If we do not have
-    /// the ring yet, we ask for it like for any that was announced, so that many peers that change over at once
-    /// do not all send it to each other.
+    /// A peer switched to this ring, or heard that we were taken over, and waits for us. If we do not have the
+    /// ring yet, we ask for it like for any that was announced, so that many peers that switch at once do not
+    /// all send it to each other.
     pub(crate) fn handle_adopted(
         &mut self,
         from: PeerName,

@@ -162,8 +162,8 @@ impl Allocator {
         Some(since + wait).max(retiring.again)
     }
 
-    /// Answers a question for our ring if it is one of the above; whether it was answered. A peer that needs
-    /// the pool answers as to any other question, with its ring.
+    /// Answers a ring request if it is one of the above; returns whether it was answered. A peer that needs
+    /// the pool replies with its ring, as to any other request.
     pub(crate) fn handle_retiring(&mut self, from: PeerName, nonce: u32, now: Instant) -> bool {
         let may_go = match nonce {
             ASK => {
@@ -194,7 +194,7 @@ impl Allocator {
         may_go
     }
 
-    /// A peer answered a question for its ring: with `Same`, so that the pool may be removed, or with its ring.
+    /// A peer answered a ring request: with `Same`, so that the pool may be removed, or with its ring.
     pub(crate) fn note_retiring(&mut self, from: PeerName, nonce: u32, may_go: bool, now: Instant) {
         let Some((waiting, _)) = &mut self.retiring.asked else {
             return;
@@ -231,7 +231,7 @@ pub(crate) fn is_objection(bytes: &[u8], pool: Cidr) -> bool {
 pub(crate) fn answer_without(bytes: &[u8], pool: Cidr) -> Option<Option<Vec<u8>>> {
     let message = Message::parse(bytes, pool).ok()?;
     if matches!(message, Message::Same { .. }) {
-        // It answers a question that we asked before the pool was removed.
+        // It answers a request that we sent before the pool was removed.
         return Some(None);
     }
     let Message::Sync { nonce, .. } = message else {

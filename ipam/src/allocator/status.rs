@@ -52,7 +52,7 @@ pub struct Status {
     pub malformed: u64,
 }
 
-/// The state of an allocator; printed in the words of Weave Net where it has them.
+/// The state of an allocator; printed in Weave Net's terms where they exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
     /// There is no ring, and none is needed yet.
@@ -66,7 +66,7 @@ pub enum State {
     },
     /// An observer waits for others to make a ring.
     Priming,
-    /// Addresses can be had.
+    /// Addresses can be allocated.
     Ready,
     /// Requests wait for space or a lease.
     Waiting,
@@ -133,7 +133,7 @@ pub struct Elector {
 pub struct PendingTakeover {
     /// The peer.
     pub peer: PeerName,
-    /// How long we, as an elector, have not heard of it.
+    /// How long we, as an elector, have not heard from it.
     pub silent: Duration,
     /// How long until we vote to take it over.
     pub left: Duration,

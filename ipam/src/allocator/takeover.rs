@@ -183,7 +183,7 @@ impl Allocator {
         }
     }
 
-    /// How many electors within reach have a smaller name than we.
+    /// How many electors within reach have a smaller name than ours.
     fn turn(&self) -> usize {
         let us = self.config.us;
         let before = |elector: &&PeerName| **elector < us && self.is_live(**elector);

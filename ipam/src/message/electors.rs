@@ -1,4 +1,4 @@
-//! The messages of electors, and their bytes.
+//! The messages of electors, and their wire format.
 //!
 //! `number` is that of the decision under way, one more than there have been. Requests are repeated until they
 //! are answered, so any message may get lost.
@@ -60,7 +60,7 @@ pub(crate) enum ElectorMessage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RenewLease {
     pub(crate) nonce: u32,
-    /// Of what the asker owns by its ring, and of the electors.
+    /// The digest of what the asker owns according to its ring, and of the electors.
     pub(crate) digest: Digest,
     /// The asker lacks a lease on part of what it owns, so an elector with another ring sends that.
     pub(crate) urgent: bool,

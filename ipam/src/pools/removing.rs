@@ -90,7 +90,7 @@ impl Pools {
         }
     }
 
-    /// Answers a message about a pool that we do not have, if that takes no allocator; whether it was handled.
+    /// Answers a message about a pool that we do not have, if that needs no allocator; returns whether it was handled.
     pub(super) fn answer_without(&mut self, from: PeerName, pool: Cidr, bytes: &[u8]) -> bool {
         if self.allocators.contains_key(&pool) {
             return false;

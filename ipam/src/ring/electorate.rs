@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_wire::PeerName;
 
-/// The most electors there are.
+/// The maximum number of electors.
 pub(crate) const MAX_ELECTORS: usize = 7;
 
 /// The electors of a ring.
@@ -33,8 +33,8 @@ impl Electorate {
         }
     }
 
-    /// From a message or the saved state. `None` if there are no electors or too many, or if a peer was removed
-    /// that is none.
+    /// From a message or the saved state. `None` if there are no electors or too many, or if a removed peer is
+    /// not an elector.
     pub(crate) fn from_parts(
         decisions: u32,
         electors: BTreeSet<PeerName>,

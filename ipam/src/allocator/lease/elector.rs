@@ -146,7 +146,7 @@ impl Allocator {
         opposed.chain(self.takeover.accepted())
     }
 
-    /// Notes a renewal; whether the peer should tell which addresses it has in use.
+    /// Records a renewal; returns whether the peer should report the addresses it has in use.
     fn note_renewal(&mut self, from: PeerName, renewal: RenewLease, now: Instant) -> bool {
         let last = self.clock.uptime(now);
         let gap = self.config.times.probation;

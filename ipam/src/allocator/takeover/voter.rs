@@ -18,7 +18,7 @@ use crate::paxos::Ballot;
 use crate::ring::RingId;
 
 impl Allocator {
-    /// Accepts a decision if we may; whether we did.
+    /// Accepts a decision if allowed; returns whether it did.
     pub(super) fn vote(&mut self, ballot: Ballot, decision: &Decision, now: Instant) -> bool {
         let again = self.takeover.accepted() == Some(decision);
         if !again && !self.may_vote_for(decision, now) {
