@@ -104,7 +104,7 @@ async fn serve(socket: &Path, args: &PluginArgs) -> anyhow::Result<()> {
             served?;
             info!("the plugin's socket was replaced or deleted: exiting");
         }
-        _ = stop.recv() => info!("told to end"),
+        _ = stop.recv() => info!("received a signal: exiting"),
     }
     Ok(())
 }

@@ -54,12 +54,12 @@ pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
                 Endpoint::Tcp(address) => {
                     let tls = tls_files(&args.flags)?;
                     let further = Listener::open(address, tls.as_ref()).await?;
-                    info!(at, tls = tls.is_some(), "and here");
+                    info!(at, tls = tls.is_some(), "serving Docker's API");
                     tokio::spawn(proxy.serve(further));
                 }
                 Endpoint::Unix(path) => {
                     let further = HeldSocket::bind(&path)?;
-                    info!(at, "and here");
+                    info!(at, "serving Docker's API");
                     let serve = proxy.serve_at(further, move || HeldSocket::bind(&path));
                     tokio::spawn(async {
                         if let Err(error) = serve.await {

@@ -227,7 +227,7 @@ impl Node {
             debug!(
                 container = binding.container,
                 mac = binding.mac,
-                "its interface is gone"
+                "the container has lost its interface"
             );
             if let Some(key) = key(&self.networks, binding) {
                 self.unregister(key);

@@ -89,7 +89,9 @@ impl Node {
                 let pinned = self.peer.macs().table().is_registered(network, mac);
                 match self.datapaths.vxlan.place(key, peer, to, pinned).await {
                     Ok(()) => return true,
-                    Err(error) => debug!(%peer, %mac, "cannot forward this MAC in the kernel: {error:#}"),
+                    Err(error) => {
+                        debug!(%peer, %mac, "cannot forward this MAC in the kernel: {error:#}")
+                    }
                 }
             } else if self.datapaths.vxlan.is_inherited(key, peer) {
                 return true;

@@ -287,7 +287,7 @@ impl Node {
     fn passwords_changed(&mut self) {
         let keys = self.passwords.keys();
         if keys.is_empty() {
-            return warn!("the last password would be removed: it stays");
+            return warn!("refusing to remove the last password");
         }
         self.peer.router.set_passwords(keys);
         self.persisted.state.passwords = self.passwords.shared();

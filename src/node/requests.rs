@@ -307,7 +307,7 @@ impl Node {
                 .hint("stop it first, and run this only if it never comes back with its data"));
         }
         let addresses = convert::countable(self.peer.ipam.take_over(name, Instant::now()));
-        info!(peer = %name, addresses, "took over");
+        info!(peer = %name, addresses, "took over the addresses of a peer");
         Ok(api::TakenOver { addresses })
     }
 

@@ -204,7 +204,7 @@ impl Containers {
                 if !restored.missed.is_empty() {
                     self.repair_backoff.note(name, Instant::now());
                     let missed = restored.missed.join(", ");
-                    info!(container = known.port.note, "put back: {missed}");
+                    info!(container = known.port.note, "restored: {missed}");
                 }
                 known.whole = Some(restored);
             }
@@ -277,7 +277,7 @@ impl Containers {
         };
         self.repair_backoff.note(name, Instant::now());
         match Self::attach(&ns, &spec).await {
-            Ok(true) => info!(container = note, "put back: the interface {}", spec.ifname),
+            Ok(true) => info!(container = note, "restored: the interface {}", spec.ifname),
             Ok(false) => return false,
             Err(error) => known.lacks(&error.to_string()),
         }

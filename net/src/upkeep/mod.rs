@@ -250,7 +250,7 @@ impl Reconciler {
         self.repair_backoff.note(&thing, now);
         match mended {
             Ok(()) => {
-                info!("put right: {thing}");
+                info!("repaired: {thing}");
                 self.refusals.remove(&thing);
             }
             Err(error) => drop(self.refusals.insert(thing, error.to_string())),
@@ -311,7 +311,7 @@ impl Reconciler {
                 match self.netlink.add_subnet_route(bridge, *addr, *prefix).await {
                     Ok(false) => {}
                     Ok(true) => {
-                        info!("put right: {thing}");
+                        info!("repaired: {thing}");
                         self.repair_backoff.note(&thing, now);
                     }
                     Err(error) => debug!(%error, "a route is missing"),

@@ -152,7 +152,7 @@ impl Proxy {
                 warn!(socket = %path, "another program has taken the socket's place");
                 return Ok(());
             }
-            info!(socket = %path, "the socket was deleted: it is made again");
+            info!(socket = %path, "the socket was deleted: recreating it");
             drop(socket);
             opened = open()?;
         }
