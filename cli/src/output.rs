@@ -20,7 +20,7 @@ pub struct Output {
 #[error("cannot write the result: {0}")]
 pub struct OutputError(#[from] io::Error);
 
-/// Colours text, if the terminal supports it.
+/// Colours text on a terminal, unless `NO_COLOR` turns that off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Paint {
     /// No colours: a file, a pipe, a test.

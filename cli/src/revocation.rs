@@ -72,7 +72,7 @@ impl Caller {
     }
 }
 
-/// Waits until the new password is the only one and all remaining hosts have it; returns how many have it.
+/// Waits until all remaining hosts have the new password, or until `deadline`; returns how many have it.
 async fn until_followed(
     client: &Client,
     revoked: &Revoked,

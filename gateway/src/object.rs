@@ -33,7 +33,7 @@ pub enum GatewayError {
     /// It mixes address families.
     #[error("{0} and {1} are of two address families: make one gateway for each")]
     Families(IpAddr, IpAddr),
-    /// Its host cannot be determined.
+    /// It has neither an address of its own nor a list of candidate hosts.
     #[error("a gateway without an address of its own needs the hosts that may carry it")]
     NoHosts,
     /// It has no address in the network.

@@ -358,7 +358,7 @@ impl Gossip {
     }
 
     /// Reports a newer run with our name when it arrives, and again while others are connected to it.
-    /// That way a dead one is not reported for as long as it is remembered.
+    /// That way a dead one is not reported repeatedly while it is still remembered.
     fn find_duplicate(&mut self, now: Instant) -> Option<Change> {
         let us = self.us;
         let runs: Vec<Run> = self.store.runs_of(us.name).map(|(run, _)| run).collect();

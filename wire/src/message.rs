@@ -17,7 +17,8 @@
 //! copies and allocates nothing.
 //!
 //! A super-frame is a TCP segment of up to 64 KiB with an unfinished checksum, as a kernel hands it to a network card
-//! that segments it; `size` is the payload of each frame that it stands for. Peers announce support in the handshake.
+//! that segments it; `size` is the payload of each frame that it stands for. Only peers that announce support in the
+//! handshake accept it.
 //!
 //! Fragmentation is hop by hop: the fragments with one number, concatenated, form a unicast or flood
 //! message that was too long for the path between two neighbours.
@@ -27,7 +28,7 @@ use crate::packet::OVERHEAD;
 pub use crate::piece::FragmentHeader;
 use crate::{Malformed, Network, PeerName};
 
-/// The most hops a frame may take before it is dropped; no sane underlay needs more.
+/// How many times a frame may be forwarded before it is dropped; no sane underlay needs more.
 pub const HOP_LIMIT: u8 = 16;
 /// The larger of the two frame headers: the per-frame overhead inside a sealed message.
 pub const MAX_FRAME_HEADER: usize = UNICAST_LEN;

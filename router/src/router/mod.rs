@@ -211,7 +211,7 @@ impl Router {
         self.handshakes.turned_away
     }
 
-    /// Whether connections were closed within the last minute to make room for others.
+    /// Whether an inbound connection found all handshake slots taken within the last minute.
     pub fn is_crowded(&self, now: Instant) -> bool {
         let since = |at| now.saturating_duration_since(at);
         let crowded = self.handshakes.crowded.map(since);

@@ -110,7 +110,8 @@ impl Mesh {
 
 /// Gossip brings a change of the mesh from both its ends and in several parts.
 const COALESCE: Duration = Duration::from_millis(50);
-/// The cost of computing routes and the number of changes both grow with the mesh: 0.3 s at 1,000 peers.
+/// Extra delay per peer, since the cost of computing routes and the number of changes both grow with the mesh.
+/// The total delay is 0.3 s at 1,000 peers.
 const COALESCE_PER_PEER: Duration = Duration::from_micros(250);
 /// In a mesh of so many peers routes are worked out in less than a millisecond.
 const SMALL: usize = 64;
