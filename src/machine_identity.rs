@@ -105,7 +105,7 @@ impl Machine {
         match (count(Mark::Differs), count(Mark::Missing)) {
             (2.., _) => Verdict::Another,
             (1, 1..) => Verdict::Open,
-            // At most one mark could differ, counting missing ones, or nothing can be read at all.
+            // No readable mark differs, or only one does and none is missing.
             (0 | 1, _) => Verdict::Same,
         }
     }

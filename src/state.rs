@@ -91,7 +91,7 @@ pub(crate) struct State {
     /// Labels that operators gave our own containers, by their ids.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub operator_labels: BTreeMap<String, BTreeMap<String, String>>,
-    /// Labels from container engines that do not report them again.
+    /// Labels from container engines. Docker reports its own again, so those are kept only while there are policies.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub engine_labels: BTreeMap<String, BTreeMap<String, String>>,
     /// How our own containers were attached, by their ids, for those that start again.

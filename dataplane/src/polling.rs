@@ -1,4 +1,4 @@
-//! Waits for frames by busy-polling for a few microseconds, then sleeping.
+//! Waits for frames by busy-polling for up to 100 microseconds, then sleeping.
 //!
 //! A sleeping thread has to be woken, and so does an idle processor. Under load that takes longer than the gap between
 //! frames. So a thread polls while frames arrive at short intervals, yielding between polls. With less traffic it

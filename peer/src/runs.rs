@@ -20,8 +20,8 @@ use weft_wire::PeerName;
 
 use crate::{Effect, Peer, begin_gossip};
 
-/// The duplicate counts as gone after this much silence. A router that has left the mesh returns after a minute, and
-/// then hears of the other within seconds.
+/// The duplicate counts as gone after this much silence. A router that is holding off rejoins the mesh after a minute,
+/// and then hears of the other within seconds.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Another router with our name.

@@ -25,7 +25,7 @@ pub const NAME: &str = "weft2";
 pub enum Managed {
     /// It was created and enabled.
     Made,
-    /// It already existed and was enabled.
+    /// It existed and was already enabled.
     Unchanged,
     /// It already existed and is now enabled.
     Enabled,

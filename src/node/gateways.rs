@@ -116,7 +116,7 @@ impl Gateways {
         !self.local_gateways.is_empty()
     }
 
-    /// The gateways whose uplink is up on this host, and which therefore need rules.
+    /// The gateways that this host may carry and whose uplink is up, which therefore need rules.
     fn ruled_for(&self) -> BTreeSet<String> {
         let able =
             { self.local_gateways.iter() }.filter(|(_, local_gateway)| local_gateway.has_way);

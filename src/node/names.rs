@@ -74,7 +74,7 @@ impl Node {
 
     pub(super) fn add_name(&mut self, body: &api::AddName) -> Result<(), Failure> {
         let name = self.name(&body.name);
-        // The runtime ignores the hook's output and starts the container anyway.
+        // Log it here: the runtime's hook lets the container start anyway, and then nobody sees the hook's output.
         if let Err(failure) = &name
             && is_news(&mut self.refused_names, &body.name)
         {

@@ -59,7 +59,7 @@ pub(super) struct Places {
     way: Way,
     /// Additional host addresses to listen on; `None` until listening succeeds.
     also: BTreeMap<SocketAddr, Option<JoinSet<()>>>,
-    /// Redirects queries for those addresses from the bridges, so that the host's firewall cannot drop them.
+    /// Redirects queries for those of them that are on bridges to the station, past the host's input rules.
     redirection: Redirection,
 }
 

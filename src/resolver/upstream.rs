@@ -1,8 +1,8 @@
 //! The upstream DNS servers: finding and querying them.
 //!
 //! They are the host's own servers, reread regularly since networks change. The first gets a head start, then the next
-//! is queried too, and so on. The first answer is relayed unchanged, and an error only if no server answers. An
-//! NXDOMAIN waits for earlier servers, which may know private names. Nothing is cached.
+//! is queried too, and so on. The first answer is relayed unchanged, and an error only if no server has an answer.
+//! An NXDOMAIN waits for earlier servers, which may know private names. Nothing is cached.
 //!
 //! Invariant: none of our own addresses is among them, so queries cannot loop.
 
@@ -170,7 +170,7 @@ impl Upstream {
     }
 }
 
-/// After an NXDOMAIN, waits for the earlier servers, which may know the name; returns their answer if it is in time.
+/// After an NXDOMAIN, waits for the earlier servers, which may know the name; returns their answer if in time.
 async fn confirm(denial: Vec<u8>, from: usize, mut flights: Flights, begun: Instant) -> Vec<u8> {
     let mut end = std::pin::pin!(sleep_until((begun + DENIAL_DELAY).into()));
     while flights.is_waiting_before(from) {

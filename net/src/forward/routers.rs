@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::io;
 
-/// Disables router advertisements on a bridge. Does nothing without IPv6.
+/// Makes the host ignore router advertisements on a bridge. Does nothing without IPv6.
 pub(crate) fn ignore(bridge: &str) -> io::Result<()> {
     let path = format!("/proc/sys/net/ipv6/conf/{bridge}/accept_ra");
     match fs::read(&path) {

@@ -1,9 +1,9 @@
 //! `weft hook`: what runc runs before a container's first process and after its last.
 //!
-//! `attach` attaches the container with the same code as `weft attach`. If it times out, the container does not start
-//! and Docker shows the reason from standard error. Only if no router is running does it start anyway, to be attached
-//! later ([`late`]). `free` removes the names, and also the addresses if the container will not start again; a stopped
-//! container keeps its address for its next start.
+//! `attach` attaches the container with the same code as `weft attach`. If it fails or times out, the container does
+//! not start and Docker shows the reason from standard error. Only if no router is running does it start anyway, to be
+//! attached later ([`late`]). `free` removes the names, and also the addresses if the container will not start again; a
+//! stopped container keeps its address for its next start.
 //!
 //! Invariant: a hook always terminates, whatever the router, other peers or Docker do.
 
