@@ -133,7 +133,7 @@ pub(crate) enum ConfigError {
     )]
     Apart { subnet: Cidr, range: Cidr },
     #[error(
-        "--ipalloc-default-subnet {0} is of a family that no --ipalloc-range is of: give a range around it"
+        "--ipalloc-default-subnet {0} has no --ipalloc-range of its address family: give a range that contains it"
     )]
     NoRangeFor(Cidr),
     #[error("--ipalloc-range {0} and {1} overlap: give the larger one only")]
@@ -146,10 +146,7 @@ pub(crate) enum ConfigError {
     NoRange,
     #[error("--trusted-subnets {0}: write it as IPv4")]
     Trusted(ApiCidr),
-    #[error(
-        "--advertise-address: there may be {} at most",
-        PeerInfo::MAX_ADDRESSES
-    )]
+    #[error("--advertise-address: at most {} are allowed", PeerInfo::MAX_ADDRESSES)]
     TooManyAddresses,
     #[error("--dns-domain {0:?}: {1}")]
     Domain(String, String),

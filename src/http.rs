@@ -270,7 +270,7 @@ async fn metrics(State(node): State<Node>) -> Answer<Response> {
 /// Healthy means only that the event loop responds.
 async fn health(State(node): State<Node>) -> Answer<&'static str> {
     let alive = timeout(HEALTH_TIMEOUT, node.ask(Request::Network)).await;
-    let stuck = |_| Failure::unavailable("the router's loop does not turn");
+    let stuck = |_| Failure::unavailable("the router's event loop is stalled");
     alive.map_err(stuck)?.map(|_| "ok\n")
 }
 

@@ -170,7 +170,7 @@ async fn labels(
     let asked = timeout(POD_TIMEOUT / 2, client.get::<Pod>(&path)).await;
     match asked {
         Ok(Ok(found)) if pod.is(&found) => Ok(Some(pod::labels(&found))),
-        Ok(Ok(_)) => Err(refused("another pod has its name by now".to_owned())),
+        Ok(Ok(_)) => Err(refused("another pod now has its name".to_owned())),
         // An engine beside Kubernetes has words for its containers that look like a pod's.
         Ok(Err(ApiError::Refused { status: 404, .. })) if pod.uid.is_empty() => Ok(None),
         Ok(Err(error)) => Err(refused(error.to_string())),

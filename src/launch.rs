@@ -179,7 +179,7 @@ fn give_up(child: &mut Child, log: &Path) -> anyhow::Result<Report> {
 fn not_up(code: Option<i32>, log: &Path, from: u64) -> anyhow::Error {
     let said = last_error(log, from).unwrap_or_else(|| {
         format!(
-            "the router ended without a word; its log is {}",
+            "the router exited without a message; its log is {}",
             log.display()
         )
     });
@@ -231,7 +231,7 @@ fn weakness(password: Option<&Password>) -> Option<&'static str> {
             "no password: traffic is encrypted, but anybody who reaches the port can join. `weft password` makes one; give it to every peer.",
         ),
         Some(password) if strength_bits(password.as_str()) < WEAK_BITS => Some(
-            "this password can be guessed by somebody who gets a router to dial them. `weft password` makes a better one.",
+            "this password can be guessed by an attacker who gets a router to connect to them. `weft password` makes a better one.",
         ),
         Some(_) => None,
     }

@@ -165,7 +165,7 @@ impl Write for Line<'_> {
             let form = self.log.form;
             let mut kept = form.line(self.level, line);
             if self.may == May::LogLast {
-                let why = "lines like the one before are left out for up to a minute";
+                let why = "similar lines are suppressed for up to a minute";
                 kept.extend(form.remark(why));
             }
             self.log.send(kept);

@@ -62,17 +62,17 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>) -> String {
     );
     page.counter(
         "relayed_dropped",
-        "Messages between peers, and pieces of control connections between them, that were dropped because too many came",
+        "Relayed messages and control data dropped because of overload",
         counts.relayed_dropped,
     );
     page.counter(
         "connections_turned_away",
-        "Control connections that were closed before their handshake was done, because too many came",
+        "Control connections closed during their handshake because of overload",
         counts.turned_away,
     );
     page.0.register_with_unit(
         "event_loop_longest_turn",
-        "How long neighbours, names and commands had to wait for the router at most, in the last minute or two",
+        "The longest turn of the event loop in the last minute or two",
         Unit::Seconds,
         ConstGauge::new(counts.longest_turn.as_secs_f64()),
     );
@@ -95,7 +95,7 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>) -> String {
         let current = kubernetes.current.iter();
         page.gauges(
             "kubernetes_current",
-            "Whether what is known of these objects of the Kubernetes API server is how they are now",
+            "Whether the watch of these Kubernetes objects is up to date",
             "kind",
             current.map(|(kind, is_current)| (kind, usize::from(*is_current))),
         );
@@ -147,7 +147,7 @@ fn mesh(page: &mut Page, report: &Report, terminations: u64) {
     );
     page.gauge(
         "warnings",
-        "Things somebody should look at, as `weft status` lists them",
+        "Warnings that `weft status` lists",
         report.warnings.len(),
     );
 }
@@ -160,7 +160,7 @@ fn gossip(page: &mut Page, counters: &weft_gossip::Counters, beyond: [(&'static 
     );
     page.counters(
         "gossip_messages",
-        "Gossip messages, by what became of them",
+        "Gossip messages, by outcome",
         "outcome",
         [
             ("sent", counters.sent),
@@ -172,7 +172,7 @@ fn gossip(page: &mut Page, counters: &weft_gossip::Counters, beyond: [(&'static 
     let left_out = [("refused", counters.refused), ("ignored", counters.ignored)];
     page.counters(
         "gossip_entries_left_out",
-        "Parts of gossip not taken over, by why",
+        "Gossip entries rejected, by reason",
         "reason",
         left_out.into_iter().chain(beyond),
     );
@@ -188,7 +188,7 @@ fn fastdp(page: &mut Page, report: &Report, changes: Changes) {
     );
     page.counters(
         "carrier_changes",
-        "Times that frames to a peer began to go by the kernel, or sealed again, by which of the two",
+        "Switches between the fast and the encrypted datapath, by new datapath",
         "carrier",
         [("fastdp", changes.to_kernel), ("sealed", changes.to_router)],
     );
@@ -224,17 +224,17 @@ fn data_path(page: &mut Page, counters: &Counters) {
         ),
         (
             "datagrams_received",
-            "Datagrams received, whatever was in them",
+            "Datagrams received, valid or not",
             &counters.datagrams_received,
         ),
         (
             "frames_split",
-            "Frames that went in pieces, being too long for a path",
+            "Frames fragmented because they were too long for a path",
             &counters.frames_fragmented,
         ),
         (
             "frames_joined",
-            "Frames that came in pieces",
+            "Frames reassembled from fragments",
             &counters.frames_reassembled,
         ),
         (

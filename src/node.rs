@@ -317,7 +317,7 @@ impl Node {
         match outcome {
             Outcome::Done(done) => self.persisted.note(done),
             Outcome::Covered => self.host.warn(
-                "another directory is in the place of the state directory, mounted over it perhaps. It is not written to, and this peer's state is in the one below: stop weft, bring the two together, and launch it"
+                "the state directory was replaced, perhaps by a mount over it. It is not written to, and this peer's state is in the one below: stop weft, bring the two together, and launch it"
                     .to_owned(),
             ),
             // No farewell: peers would attribute it to the host that owns this name.

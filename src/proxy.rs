@@ -100,7 +100,7 @@ fn tls_files(flags: &ProxyFlags) -> anyhow::Result<Option<TlsFiles>> {
     if !flags.tls && !flags.tlsverify && flags.tlscert.is_none() {
         return Ok((!flags.no_detect_tls).then(TlsFiles::of_dockerd).flatten());
     }
-    let missing = |flag| format!("--tls and --tlsverify want {flag}, too");
+    let missing = |flag| format!("--tls and --tlsverify also need {flag}");
     let authority = flags.tlscacert.clone();
     if flags.tlsverify && authority.is_none() {
         bail!(missing("--tlscacert"));
@@ -152,7 +152,7 @@ pub(crate) fn keep_running(router: &Path, args: &HostArgs, flags: &ProxyFlags) {
                 let started = start(companion(["hook", "late"]).arg(&router));
                 late = said(
                     started,
-                    "containers that started without a router stay without",
+                    "containers that started without a router are not attached",
                 );
             }
             thread::sleep(INTERVAL);

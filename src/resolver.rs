@@ -165,7 +165,7 @@ pub(crate) enum StartError {
         source: io::Error,
     },
     /// The system gave no random bytes.
-    #[error("the system gives no random numbers")]
+    #[error("the system provides no random numbers")]
     Randomness(#[source] getrandom::Error),
     /// No thread, or no runtime on it.
     #[error("cannot start a thread for DNS: {0}")]
@@ -178,7 +178,7 @@ pub(crate) enum StartError {
 fn remedy(error: &io::Error, address: SocketAddr) -> String {
     let is = |kind| error.kind() == kind;
     if is(io::ErrorKind::AddrInUse) && is_link_local(address.ip()) {
-        "another DNS server of this host has that address, and without the capability CAP_SYS_ADMIN weft cannot be beside it: run weft as root, or its container with `--cap-add SYS_ADMIN`".to_owned()
+        "another DNS server of this host has that address, and without the capability CAP_SYS_ADMIN weft cannot run alongside it: run weft as root, or its container with `--cap-add SYS_ADMIN`".to_owned()
     } else if is(io::ErrorKind::AddrInUse) {
         format!(
             "another DNS server of this host has that address: leave --dns-listen-address out, and weft has one of its own beside it; or give another port, such as {}:5353",

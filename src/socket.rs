@@ -92,7 +92,7 @@ pub(crate) fn remove(path: &Path, inode: u64) {
 /// Why the existing file must not be removed.
 fn objection(path: &Path, there: &fs::Metadata) -> Option<&'static str> {
     if !there.file_type().is_socket() {
-        return Some("there is something else than a socket");
+        return Some("the path exists and is not a socket");
     }
     match UnixStream::connect(path) {
         Ok(_) => return Some("another program answers there"),

@@ -62,7 +62,7 @@ impl Drop for Stream {
 
 /// The neighbour does not read what we send it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it does not read: {MAX_QUEUED} bytes are waiting to be sent")]
+#[error("the peer is not reading: {MAX_QUEUED} bytes are waiting to be sent")]
 pub(crate) struct QueueFull;
 
 impl Streams {
@@ -171,7 +171,7 @@ fn is_here(ip: IpAddr) -> bool {
 pub(crate) fn not_listening(protocol: &str, on: SocketAddr, error: io::Error) -> anyhow::Error {
     let why = if error.kind() == io::ErrorKind::AddrNotAvailable {
         format!(
-            "{} is no address of this host: give --host one that `ip address` shows, or leave it out",
+            "{} is not an address of this host: give --host one that `ip address` shows, or leave it out",
             on.ip()
         )
     } else {

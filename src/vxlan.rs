@@ -330,7 +330,7 @@ impl HostVxlan {
     async fn take_over(&mut self, now: Instant) -> anyhow::Result<()> {
         let name = self.config.device.clone();
         if !vxlan::is_there(&self.netlink, &self.device()).await? {
-            anyhow::bail!("{name} is another than is asked for");
+            anyhow::bail!("{name} differs from the requested configuration");
         }
         let entries = vxlan::entries(&self.netlink, &name).await?;
         self.inherited.hosts = guard::admitted().await;

@@ -28,7 +28,7 @@ pub enum ParseCidrError {
     #[error("{}", misshapen(.0))]
     Form(String),
     /// The prefix is longer than the address.
-    #[error("{addr}/{prefix} cannot be: an {} prefix is /0 to /{}", if .addr.is_ipv4() { "IPv4" } else { "IPv6" }, bits(*.addr))]
+    #[error("{addr}/{prefix} is invalid: an {} prefix is /0 to /{}", if .addr.is_ipv4() { "IPv4" } else { "IPv6" }, bits(*.addr))]
     Prefix {
         /// The address.
         addr: IpAddr,

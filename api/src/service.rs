@@ -60,7 +60,7 @@ weft_wire::labelled! {
 
 /// An invalid service port.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{0:?} is no port of a service, such as 80, 80:8080 or 53/udp")]
+#[error("{0:?} is not a service port, such as 80, 80:8080 or 53/udp")]
 pub struct ParsePortError(String);
 
 impl fmt::Display for Port {

@@ -433,7 +433,7 @@ impl FromStr for AddressOrTarget {
 /// `role=db`
 pub(crate) fn label(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
-    let (key, value) = pair.ok_or_else(|| format!("{text:?} is no label, such as role=db"))?;
+    let (key, value) = pair.ok_or_else(|| format!("{text:?} is not a label, such as role=db"))?;
     Ok((key.to_owned(), value.to_owned()))
 }
 

@@ -46,7 +46,7 @@ impl Caller {
             let addresses: Vec<_> = attached.addresses.iter().map(|cidr| cidr.addr()).collect();
             let docker = Docker::open().await?;
             if !hosts::rewrite(&docker, name, &addresses, others).await? {
-                let note = "its /etc/hosts was mounted there by somebody, and stays as it is";
+                let note = "its /etc/hosts is a user's mount, and is left unchanged";
                 self.output.note(note);
             }
         }
@@ -55,7 +55,7 @@ impl Caller {
             && asks_weft(&client, name).await == Some(false)
         {
             self.output.note(&format!(
-                "{name} asks another resolver than weft's, so it does not find the network's containers by name: create it with `docker run $(weft dns-args) …`, or after `weft setup docker --dns` and a restart of dockerd"
+                "{name} does not use weft's resolver, so it does not find the network's containers by name: create it with `docker run $(weft dns-args) …`, or after `weft setup docker --dns` and a restart of dockerd"
             ));
         }
         self.addresses(attached.addresses)

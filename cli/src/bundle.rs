@@ -97,7 +97,7 @@ fn json(value: impl serde::Serialize) -> String {
 }
 
 fn said<E: std::fmt::Display>(result: Result<String, E>) -> String {
-    result.unwrap_or_else(|error| format!("not to be had: {error}"))
+    result.unwrap_or_else(|error| format!("unavailable: {error}"))
 }
 
 /// A command's standard output and error. Blocks the whole program while it runs.
@@ -112,7 +112,7 @@ fn output(command: &str) -> String {
         .spawn();
     let mut child = match started {
         Ok(child) => child,
-        Err(error) => return format!("not to be had: {error}"),
+        Err(error) => return format!("unavailable: {error}"),
     };
     let (send, printed) = mpsc::channel();
     let stdout = child.stdout.take();

@@ -133,7 +133,7 @@ fn silent(host: &weft_api::survey::Silent, port: u16) -> Finding {
         Silence::Unreachable => format!(
             "no route leads there: is weft running on it, and does its firewall let TCP and UDP port {port} in? If that host is gone for good: weft rmpeer {name}"
         ),
-        Silence::TooOld => "its release cannot be asked: upgrade weft there".to_owned(),
+        Silence::TooOld => "its version does not support this query: upgrade weft there".to_owned(),
         Silence::NoAnswer => "connected, but it does not answer: look at its log".to_owned(),
     };
     let hosts = vec![name];
@@ -207,7 +207,7 @@ fn problem_between(a: &Host, b: &Host) -> Option<String> {
     if let Some(mtu) = up().filter_map(|c| c.mtu).min().filter(|mtu| *mtu < wanted) {
         return Some(format!(
             "frames of more than {mtu} bytes are split between them, because the path carries no longer packets: \
-             mend its MTU, or launch all hosts with --mtu {mtu}"
+             fix its MTU, or launch all hosts with --mtu {mtu}"
         ));
     }
     let info = up().map(|c| &c.info).find(|info| !info.is_empty())?;

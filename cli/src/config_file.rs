@@ -49,7 +49,7 @@ impl ConfigFile {
         for (key, value) in found {
             let values = texts(&value).with_context(|| {
                 format!(
-                    "{file}: {key} is neither a text, a number, true, false, nor a list of them"
+                    "{file}: {key} is neither a string, a number, true, false, nor a list of them"
                 )
             })?;
             settings.insert(key.replace('_', "-"), values);
@@ -76,7 +76,7 @@ impl ConfigFile {
         if let Some(key) = self.settings.keys().find(|key| !known.contains(key)) {
             let file = self.path.display();
             bail!(
-                "{file}: {key} is no setting: its keys are `peers` and the long flags of `weft launch`, without the dashes in front"
+                "{file}: {key} is not a setting: its keys are `peers` and the long flags of `weft launch`, without the dashes in front"
             );
         }
         Ok(())

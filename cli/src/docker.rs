@@ -284,7 +284,7 @@ pub(crate) fn still_used(users: &[String]) -> Option<String> {
     let runtime = stand_in::place(Path::new(setup::DAEMON_JSON), &program);
     (!users.is_empty() && !stand_in::is_script(&runtime)).then(|| {
         format!(
-            "these containers were made with weft's runtime and cannot start without it, so dockerd must know it and {} must stay: {}. They start without a router too. When you have removed them (`docker rm`), or made them anew without weft: `weft setup docker --undo`. If weft is to go before them: `weft setup docker --uninstall`",
+            "these containers were made with weft's runtime and cannot start without it, so dockerd must know it and {} must stay: {}. They start without a router too. When you have removed them (`docker rm`), or recreated them without weft: `weft setup docker --undo`. If weft is to go before them: `weft setup docker --uninstall`",
             program.display(),
             users.join(", ")
         )
@@ -340,7 +340,7 @@ pub(crate) async fn setup_plugin(
         Managed::Unchanged => {
             format!("Docker runs a plugin {name} already; to replace it, remove it first (--undo)")
         }
-        Managed::Removed => format!("Docker has the plugin {name} no more"),
+        Managed::Removed => format!("Docker no longer has the plugin {name}"),
         Managed::Absent => format!("Docker has no plugin {name}"),
     })
 }
@@ -388,14 +388,14 @@ async fn forgotten(
 
 const HOST: &str = "DOCKER_HOST";
 const BEFORE: &str = "ORIG_DOCKER_HOST";
-const NOT_RELOADED: &str = "cannot have dockerd read its configuration";
+const NOT_RELOADED: &str = "cannot make dockerd reload its configuration";
 const NO_RUNTIME: &str = "dockerd does not know the runtime \"weft\" yet: containers get on the network a moment after they started; run `weft setup docker` once, and they are on it before";
 const KNOWN: &str =
     "dockerd knows the runtime: `docker run --runtime=weft` puts a container on the network";
-const FORGOTTEN: &str = "dockerd knows the runtime no more";
-const FORGOTTEN_LATER: &str = "dockerd has not taken this over: it does when it starts again; until then containers may get weft's runtime";
+const FORGOTTEN: &str = "dockerd no longer has the runtime";
+const FORGOTTEN_LATER: &str = "dockerd has not applied this yet, and will at its next start; until then containers may get weft's runtime";
 const READ_AT_START: &str = "dockerd reads the resolver when it starts: restart it, and new containers find names of other hosts";
-const ASKED_UNTIL_RESTART: &str = "dockerd reads the resolver when it starts: restart it, or containers go on asking weft's, which takes seconds for each name where no router runs";
+const ASKED_UNTIL_RESTART: &str = "dockerd reads the resolver when it starts: restart it, or containers keep asking weft's, which takes seconds for each name where no router runs";
 const USUAL_RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
 const USUAL_DOMAIN: &str = "weft.local";
 const PID_FILE: &str = "/var/run/docker.pid";

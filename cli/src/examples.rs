@@ -57,7 +57,7 @@ pub const ALL: [(&str, &[Example]); 34] = [
         "expose",
         &[(
             "weft expose",
-            "this host reaches all containers, and they the world by way of it",
+            "this host reaches all containers, and is their gateway to the outside",
         )],
     ),
     ("hide", &[("weft hide", "")]),
@@ -120,7 +120,7 @@ pub const ALL: [(&str, &[Example]); 34] = [
     (
         "status",
         &[
-            ("weft status", "how things are, with warnings at the end"),
+            ("weft status", "an overview, with warnings at the end"),
             ("weft status connections", "which way leads to each host"),
             ("weft status --check", "exit code 1 if there is a warning"),
         ],
@@ -131,7 +131,7 @@ pub const ALL: [(&str, &[Example]); 34] = [
             ("weft report --format '{{.router.nickname}}'", "one field"),
             (
                 "weft report --bundle weft.txt",
-                "all that helps somebody to help, without secrets",
+                "a support bundle, without secrets",
             ),
         ],
     ),
@@ -167,7 +167,7 @@ pub const ALL: [(&str, &[Example]); 34] = [
             ),
             (
                 "weft password add",
-                "another one beside it, while hosts change over",
+                "a second password, while hosts switch to it",
             ),
         ],
     ),

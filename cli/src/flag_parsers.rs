@@ -56,7 +56,7 @@ impl FromStr for IpallocInit {
                 names.map(Self::Seed).map_err(|error| error.to_string())
             }
             _ => Err(format!(
-                "{text:?} is none of consensus, consensus=PEERS, seed=PEERNAME,... and observer"
+                "{text:?} is not one of consensus, consensus=PEERS, seed=PEERNAME,... and observer"
             )),
         }
     }
@@ -77,7 +77,7 @@ pub fn socket() -> impl TypedValueParser<Value = PathBuf> {
 pub(crate) fn socket_path(path: PathBuf) -> Result<PathBuf, String> {
     let path = weft_api::values::socket(path);
     match path.to_str().filter(|text| text.contains("://")) {
-        Some(url) => Err(format!("{url} is no socket of this host")),
+        Some(url) => Err(format!("{url} is not a local socket")),
         None => Ok(path),
     }
 }

@@ -32,7 +32,9 @@ impl Caller {
                 let all = self.client.gateways().await?.gateways;
                 let found = all.into_iter().find(|info| info.gateway.name == name);
                 let found = found.with_context(|| {
-                    format!("there is no gateway {name}: `weft gateway list` shows those there are")
+                    format!(
+                        "there is no gateway {name}: `weft gateway list` lists the existing ones"
+                    )
                 })?;
                 Ok(self.output.json(&found)?)
             }

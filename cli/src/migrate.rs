@@ -62,7 +62,7 @@ impl Found {
         let is_bridge = Path::new("/sys/class/net").join(BRIDGE).join("bridge");
         ensure!(
             is_bridge.is_dir(),
-            "Weave Net's `{BRIDGE}` is no bridge but a datapath of Open vSwitch, whose ports cannot be moved while they are used: start Weave Net again without WEAVE_NO_BRIDGED_FASTDP first"
+            "Weave Net's `{BRIDGE}` is not a bridge but an Open vSwitch datapath, whose ports cannot be moved while in use: start Weave Net again without WEAVE_NO_BRIDGED_FASTDP first"
         );
         Ok(Self {
             report: weave.report().await?,

@@ -67,7 +67,7 @@ pub(crate) fn given_or_fresh(file: Option<&Path>) -> anyhow::Result<(String, Opt
 fn fresh_password() -> anyhow::Result<String> {
     let mut bits = [0; 16];
     getrandom::fill(&mut bits)
-        .map_err(|error| anyhow!("the system gives no random numbers: {error}"))?;
+        .map_err(|error| anyhow!("the system provides no random numbers: {error}"))?;
     Ok(spelled(u128::from_be_bytes(bits)))
 }
 

@@ -91,7 +91,7 @@ pub(crate) async fn ping(client: &Client, target: &str) -> anyhow::Result<Vec<Po
 /// The message for an address that no container has.
 pub(crate) fn nobody(address: IpAddr) -> String {
     format!(
-        "no container has the address {address}: it has stopped, or was never attached; `weft ps` on its host lists those that are"
+        "no container has the address {address}: it has stopped, or was never attached; `weft ps` on its host lists the attached ones"
     )
 }
 

@@ -35,7 +35,7 @@ impl Caller {
                     .into_iter()
                     .find(|policy| Some(&policy.name) == id.as_ref());
                 let found = found.with_context(|| {
-                    format!("there is no policy {name}: `weft policy list` shows those there are")
+                    format!("there is no policy {name}: `weft policy list` lists the existing ones")
                 })?;
                 Ok(self.output.json(&found.manifest)?)
             }

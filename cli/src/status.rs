@@ -457,7 +457,7 @@ fn new_address(container: &ContainerId, cidr: &impl Display) -> String {
         None if container.as_str().starts_with(HOLDER_PREFIX) => {
             "docker restart NAME (the container with that address)".to_owned()
         }
-        None => "start the container anew".to_owned(),
+        None => "recreate the container".to_owned(),
     }
 }
 

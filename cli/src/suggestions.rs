@@ -16,7 +16,7 @@ const USUAL: [(&[&str], &str); 7] = [
     (&["down", "kill"], "`weft stop`"),
     (
         &["rm", "remove", "delete", "del"],
-        "`weft detach CONTAINER` takes a container off the network, `weft forget HOST` ends connecting to a host",
+        "`weft detach CONTAINER` takes a container off the network, `weft forget HOST` stops connecting to a host",
     ),
     (
         &["ls", "list"],

@@ -298,7 +298,7 @@ fn cut(arg: &Arg) -> Error {
     let named = named.unwrap_or_else(|| arg.get_id().as_str().into());
     Error::raw(
         ErrorKind::InvalidUtf8,
-        format!("{named} holds UTF-16 text that a shell has cut: save the file as UTF-8\n"),
+        format!("{named} holds UTF-16 text that a shell has truncated: save the file as UTF-8\n"),
     )
 }
 
@@ -362,7 +362,7 @@ pub(crate) fn cipher(text: &str) -> Result<Suite, String> {
     let is_it = |suite: &Suite| suite.label().eq_ignore_ascii_case(text);
     Suite::ALL.into_iter().find(is_it).ok_or_else(|| {
         let names = Suite::ALL.map(Suite::label).join(", ");
-        format!("{text} is no cipher of weft: give some of {names}")
+        format!("{text} is not a known cipher: choose from {names}")
     })
 }
 
@@ -370,14 +370,14 @@ pub(crate) fn cipher(text: &str) -> Result<Suite, String> {
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     time(text)
         .filter(|time| !time.is_zero())
-        .ok_or_else(|| format!("{text} is no time, such as 30s or 2m"))
+        .ok_or_else(|| format!("{text} is not a duration, such as 30s or 2m"))
 }
 
 /// Parses a duration in whole seconds, which may be zero.
 pub(crate) fn seconds(most: u32) -> impl Fn(&str) -> Result<u32, String> + Clone + Send + Sync {
     move |text| {
         let whole = time(text).filter(|time| time.subsec_nanos() == 0);
-        let seconds = whole.ok_or_else(|| format!("{text} is no number of seconds"))?;
+        let seconds = whole.ok_or_else(|| format!("{text} is not a number of seconds"))?;
         let fits = u32::try_from(seconds.as_secs()).ok();
         fits.filter(|seconds| *seconds <= most)
             .ok_or_else(|| format!("{text} is out of range: give at most {most} seconds"))
@@ -495,7 +495,7 @@ mod tests {
             );
         }
         for (wrong, said) in [
-            ("socket = '/run/x'", "socket is no setting"),
+            ("socket = '/run/x'", "socket is not a setting"),
             ("port = 0", "port in "),
             ("port = ", "weft.toml"),
             ("[port]", "port is neither"),
@@ -659,16 +659,16 @@ mod tests {
     #[test]
     fn a_mistake_is_told_in_words() {
         for (word, said) in [
-            ("--mtu=abc", "abc is no number of bytes"),
+            ("--mtu=abc", "abc is not a number of bytes"),
             ("--mtu=70000", "from 576 to 65000"),
-            ("--port=http", "http is no port"),
+            ("--port=http", "http is not a port"),
             ("--name=foo", "use --nickname"),
             ("--no-dns=perhaps", "--no-dns"),
-            ("--dns-fallback-timeout=1m30", "1m30 is no time"),
-            ("--dns-fallback-timeout=0.0s", "0.0s is no time"),
+            ("--dns-fallback-timeout=1m30", "1m30 is not a duration"),
+            ("--dns-fallback-timeout=0.0s", "0.0s is not a duration"),
             (
                 "--plugin-socket=tcp://127.0.0.1:2375",
-                "is no socket of this host",
+                "is not a local socket",
             ),
             ("--ipalloc-range=10.0.0.0/33", "an IPv4 prefix is /0 to /32"),
         ] {

@@ -42,7 +42,7 @@ pub fn unknown(definition: &Command, set: impl Iterator<Item = String>) -> Vec<S
             Some(meant) => format!("{meant} is"),
             None => "`weft launch --help` lists those that are".to_owned(),
         };
-        format!("{name} has no effect, it is no variable of weft's: {hint}")
+        format!("{name} has no effect, weft has no such variable: {hint}")
     })
     .chain(unused_args())
     .collect()
@@ -54,7 +54,7 @@ fn unused_args() -> Option<String> {
     let given: Vec<_> = std::env::args_os().collect();
     let given = given.join(" ".as_ref());
     is_left_out(&words, &given.to_string_lossy()).then(|| {
-        format!("{ARGS} has no effect here, only weft.service reads it: write its words behind `weft launch`")
+        format!("{ARGS} has no effect here, only weft.service reads it: pass its contents as arguments to `weft launch`")
     })
 }
 

@@ -143,7 +143,7 @@ pub async fn watch(
 /// Finds out why there is no answer, as `weft ping` does.
 async fn explain(client: Client, to: IpAddr, mut seen: FlowRecord) -> FlowRecord {
     let why = match ping(&client, &to.to_string()).await {
-        Ok(_) => "the container is there, but does not answer this: does its program listen, and no firewall in it say no?".to_owned(),
+        Ok(_) => "the container is there, but does not answer this: is its program listening, and does its own firewall allow the port?".to_owned(),
         Err(error) => with_causes(&error),
     };
     seen.why = Some(why);

@@ -24,7 +24,7 @@ pub struct Gateway {
 pub enum GatewayError {
     /// The name is invalid.
     #[error(
-        "{0:?} is no name of a gateway: take 1 to {MAX_NAME} lower-case letters, digits and hyphens"
+        "{0:?} is not a valid gateway name: use 1 to {MAX_NAME} lower-case letters, digits and hyphens"
     )]
     Name(String),
     /// It has no destination subnet.

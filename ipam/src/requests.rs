@@ -81,7 +81,7 @@ pub enum RequestError {
     },
     /// Another system gives out the addresses of the subnet.
     #[error(
-        "this host gives out no addresses of {subnet} of its own accord (--ipalloc-shared), because another system does: name the address, or a smaller subnet"
+        "this host gives out no addresses of {subnet} automatically (--ipalloc-shared), because another system does: name the address, or a smaller subnet"
     )]
     Shared {
         /// The subnet.
@@ -150,7 +150,7 @@ pub enum RequestError {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RemovePoolError {
     /// There is no such pool.
-    #[error("there is no address range {pool}: `weft status ipam` lists those there are")]
+    #[error("there is no address range {pool}: `weft status ipam` lists the existing ones")]
     Unknown {
         /// The pool.
         pool: Cidr,

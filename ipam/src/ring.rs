@@ -147,7 +147,7 @@ pub enum RingError {
     #[error("the ring's founders are missing or out of order")]
     Founders,
     /// The electors are missing or too many, or the epochs are out of order.
-    #[error("the ring's electors or its epochs make no sense")]
+    #[error("the ring's electors or epochs are invalid")]
     Electors,
     /// An entry is older than the epoch of its range.
     #[error("token {0} is void")]

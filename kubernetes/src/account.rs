@@ -25,7 +25,7 @@ pub enum AccountError {
     )]
     Missing(&'static str),
     /// The port is invalid.
-    #[error("KUBERNETES_SERVICE_PORT is {0:?}, which is no port")]
+    #[error("KUBERNETES_SERVICE_PORT is {0:?}, which is not a port")]
     Port(String),
 }
 

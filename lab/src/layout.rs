@@ -115,7 +115,7 @@ impl FromStr for Place {
         };
         place.ok_or_else(|| {
             format!(
-                "{text:?} is no place of a lab: give a host (host1, host2, …), a container (c1, c2, …) or lan"
+                "{text:?} is not part of a lab: give a host (host1, host2, …), a container (c1, c2, …) or lan"
             )
         })
     }

@@ -139,7 +139,7 @@ pub enum EnterError {
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
     /// It ended without a result.
-    #[error("the work in the network namespace broke off")]
+    #[error("the operation in the network namespace was aborted")]
     BrokeOff,
 }
 

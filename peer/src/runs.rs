@@ -40,7 +40,7 @@ impl Duplicate {
     /// A warning that explains the conflict and what to do.
     pub fn warning(&self) -> String {
         let what = match self.is_ours {
-            true => "this one started first and goes on",
+            true => "this one started first and stays on the mesh",
             false => {
                 "that one started first, so this one keeps off the mesh; its own containers still reach each other"
             }

@@ -32,7 +32,7 @@ pub enum ParseAddressError {
     #[error("{0} has no prefix length: write {0}/N, N being that of its subnet")]
     NoPrefix(IpAddr),
     /// A subnet was meant, but host bits are set.
-    #[error("{0} is not a subnet: bits behind the first {prefix} are set", prefix = .0.prefix())]
+    #[error("{0} is not a subnet: bits after the first {prefix} are set", prefix = .0.prefix())]
     HostBits(Cidr),
 }
 
@@ -112,7 +112,7 @@ mod tests {
         );
         assert_eq!(
             error("net:10.2.1.7/24"),
-            "10.2.1.7/24 is not a subnet: bits behind the first 24 are set"
+            "10.2.1.7/24 is not a subnet: bits after the first 24 are set"
         );
         assert_eq!(
             error("web"),

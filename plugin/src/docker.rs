@@ -340,7 +340,7 @@ const EVENTS: &[&str] = &[
     "health_status",
 ];
 /// The error when the event stream ends.
-pub(crate) const NO_EVENTS: &str = "Docker tells of no more events";
+pub(crate) const NO_EVENTS: &str = "Docker's event stream ended";
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 /// How long Docker may take for one answer: it is slow while it starts many containers.

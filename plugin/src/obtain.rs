@@ -22,7 +22,7 @@ pub enum ObtainError {
     },
     /// There is no pool to allocate from.
     #[error(
-        "{0} cannot be had: address allocation is switched off, so name each address as A.B.C.D/N"
+        "{0} cannot be allocated: address allocation is switched off, so name each address as A.B.C.D/N"
     )]
     NoAllocation(AddressSpec),
 }

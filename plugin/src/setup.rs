@@ -418,7 +418,10 @@ mod tests {
     fn what_cannot_be_read_is_not_written() {
         let (_dir, path) = file(Some("{ \"log-driver\": "));
         let error = install(&path, runtime(false)).unwrap_err();
-        assert!(error.to_string().contains("is no JSON object"), "{error}");
+        assert!(
+            error.to_string().contains("is not a JSON object"),
+            "{error}"
+        );
         assert_eq!(fs::read_to_string(&path).unwrap(), "{ \"log-driver\": ");
     }
 

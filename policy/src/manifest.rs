@@ -205,7 +205,7 @@ impl FromStr for Protocol {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut all = Self::ALL.into_iter();
         let known = all.find(|p| p.label().eq_ignore_ascii_case(text));
-        let fault = || format!("{text:?} is no protocol: tcp, udp or sctp");
+        let fault = || format!("{text:?} is not a protocol: tcp, udp or sctp");
         known.ok_or_else(|| ManifestError::Meaningless(fault()))
     }
 }
@@ -354,7 +354,7 @@ impl Peer {
                     !block.cidr.contains(except.addr()) || except.prefix() <= block.cidr.prefix()
                 };
                 let outside = block.except.iter().find(is_outside);
-                outside.map(|except| format!("the exception {except} is no part of {}", block.cidr))
+                outside.map(|except| format!("the exception {except} is not part of {}", block.cidr))
             }
         }
     }
@@ -364,9 +364,9 @@ impl Port {
     fn fault(&self) -> Option<String> {
         match (&self.port, self.end_port) {
             (Some(Number::Name(name)), _) if !is_port_name(name) => Some(format!(
-                "{name:?} is no port: a number, or a name of lower-case letters, digits and hyphens"
+                "{name:?} is not a port: a number, or a name of lower-case letters, digits and hyphens"
             )),
-            (Some(Number::Number(0)), _) => Some("0 is no port".to_owned()),
+            (Some(Number::Number(0)), _) => Some("0 is not a port".to_owned()),
             (Some(Number::Number(first)), Some(last)) if last < *first => {
                 Some(format!("the endPort {last} is before the port {first}"))
             }
@@ -485,7 +485,7 @@ mod tests {
         assert!(ports(json!("web")).is_ok());
         for wrong in ["Web", "66000", "a port", ""] {
             let refused = ports(json!(wrong)).unwrap_err().to_string();
-            assert!(refused.contains("is no port"), "{refused}");
+            assert!(refused.contains("is not a port"), "{refused}");
         }
     }
 
@@ -586,13 +586,13 @@ mod tests {
             ),
             (
                 json!({ "ingress": [{ "ports": [{ "port": 0 }] }] }),
-                "0 is no port",
+                "0 is not a port",
             ),
             (
                 block("10.0.0.0/8", "11.0.0.0/16"),
-                "11.0.0.0/16 is no part of 10.0.0.0/8",
+                "11.0.0.0/16 is not part of 10.0.0.0/8",
             ),
-            (block("10.0.0.0/8", "10.0.0.0/8"), "is no part of"),
+            (block("10.0.0.0/8", "10.0.0.0/8"), "is not part of"),
             (
                 json!({ "podSelector": { "matchExpressions": [{ "key": "a", "operator": "In" }] } }),
                 "needs values",

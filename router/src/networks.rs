@@ -32,7 +32,7 @@ pub struct Networks {
 
 /// The limit on the number of networks is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("there are {0} networks already, which is all there may be: leave one first")]
+#[error("there are {0} networks already, which is the maximum: leave one first")]
 pub struct TooMany(usize);
 
 impl Networks {

@@ -20,7 +20,7 @@ pub struct Service {
 pub enum ServiceError {
     /// The name is invalid.
     #[error(
-        "{0:?} is no name of a service: take 1 to {MAX_NAME} lower-case letters, digits and hyphens, with no hyphen at either end"
+        "{0:?} is not a valid service name: use 1 to {MAX_NAME} lower-case letters, digits and hyphens, with no hyphen at either end"
     )]
     Name(String),
     /// It has no port.

@@ -161,7 +161,7 @@ fn parse(args: &[String]) -> Result<Options, String> {
         let number = || {
             value
                 .parse::<u64>()
-                .map_err(|_| format!("{arg}: {value} is no number"))
+                .map_err(|_| format!("{arg}: {value} is not a number"))
         };
         match arg.as_str() {
             "--seeds" => options.seeds.end = options.seeds.start + number()?,

@@ -42,7 +42,7 @@ pub(crate) fn pages(inputs: mpsc::Sender<Input>) -> Router {
         )
         .route("/ip/{container}", get(addresses))
         .fallback(async || {
-            Failure::missing("this port is for reading")
+            Failure::missing("this port is read-only")
                 .hint("use the commands, such as `weave connect`, or weft's own socket")
         })
         .with_state(Node::new(inputs))

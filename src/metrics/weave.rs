@@ -46,7 +46,7 @@ pub(super) fn page(report: &Report, terminations: u64) -> Page {
     );
     page.gauge(
         "ipam_pending_allocates",
-        "Number of requests for an address that wait",
+        "Number of pending address requests",
         ipam.pending.len(),
     );
     page

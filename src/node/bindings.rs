@@ -275,7 +275,7 @@ fn check(body: &api::Bind) -> Result<(), Failure> {
     let most = api::Bind::MAX_ADDRESSES;
     if body.addresses.len() > most {
         return Err(Failure::bad(format!(
-            "{} addresses are more than the {most} of one interface that others are told of",
+            "{} addresses are more than the {most} per interface that are announced to peers",
             body.addresses.len()
         )));
     }

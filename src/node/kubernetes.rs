@@ -59,7 +59,7 @@ impl Cluster {
         let (server, node) = (kubernetes.server(), kubernetes.node());
         let faults = self.view.faults(Instant::now()).into_iter();
         let faults = faults.map(|fault| {
-            format!("the Kubernetes API server {server} tells {fault}; what it told before holds")
+            format!("the Kubernetes API server {server} sent {fault}; the last known state stays in force")
         });
         let is_unknown = self.view.is_current(Kind::Nodes) && !self.view.has_node(node);
         let unknown = is_unknown.then(|| {

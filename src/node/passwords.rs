@@ -191,7 +191,7 @@ impl Node {
         let live: BTreeSet<String> = self.passwords.live().cloned().collect();
         let Some(id) = wanted.filter(|id| live.contains(id)) else {
             return Err(Failure::missing(format!("there is no password {id}"))
-                .hint("`weft password list` shows those there are"));
+                .hint("`weft password list` lists the existing ones"));
         };
         if live.len() == 1 {
             return Err(Failure::taken("it is the only one")

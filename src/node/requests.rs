@@ -404,7 +404,7 @@ impl Node {
                 (container, convert::cidr(addr, prefix), reply)
             }
             (Waiting::Address(_, reply), Answer::Claimed | Answer::Primed | Answer::Removed) => {
-                let error = "the allocator answered another question";
+                let error = "the allocator returned an unexpected reply";
                 return send(reply, Err(Failure::unavailable(error)));
             }
         };

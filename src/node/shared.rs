@@ -82,7 +82,7 @@ impl<T: Object + Clone> SharedObjects<T> {
             let kind = T::KIND;
             let list = format!("weft {kind} list");
             return Err(Failure::missing(format!("there is no {kind} {id}"))
-                .hint(format!("`{list}` shows those there are")));
+                .hint(format!("`{list}` lists the existing ones")));
         };
         info!(kind = %T::KIND, %id, "removed");
         self.unkept.insert(id);

@@ -335,7 +335,7 @@ impl Node {
         }
         if self.peer.router.is_crowded(Instant::now()) {
             warnings.push(format!(
-                "more connections come to TCP port {} than can be answered, and those that say nothing are closed early: let only your hosts reach that port",
+                "TCP port {} receives more connections than can be answered, so idle ones are closed early: let only your hosts reach that port",
                 self.config.mesh.port
             ));
         }

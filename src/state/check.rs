@@ -152,7 +152,7 @@ fn name(text: &str) -> Result<(), String> {
     let (_, domain) = text.split_once('.').unwrap_or_default();
     let domain: Domain = domain
         .parse()
-        .map_err(|_| format!("{text:?} is no full name, such as db.weft.local."))?;
+        .map_err(|_| format!("{text:?} is not a fully qualified name, such as db.weft.local."))?;
     Name::new(text, &domain)
         .map(drop)
         .map_err(|why| why.to_string())
@@ -167,7 +167,7 @@ fn objects<T: Object>(place: &str, kept: &BTreeMap<String, SharedState>) -> Vec<
     };
     let wrong = kept.iter().filter(is_wrong);
     wrong
-        .map(|(id, _)| format!("{place}: {id}: its manifest makes no sense"))
+        .map(|(id, _)| format!("{place}: {id}: its manifest is invalid"))
         .collect()
 }
 
@@ -225,7 +225,7 @@ mod tests {
             "pools: 10.32.0.0/12: the saved allocation of 10.37.213.137 ",
             "secret: a key has 64 hex digits",
             "targets: ",
-            "names: \"c1\" is no full name",
+            "names: \"c1\" is not a fully qualified name",
             "exposed: ",
             "bindings: ",
             "policies: default/web: ",

@@ -47,7 +47,7 @@ pub(crate) enum StateError {
     Locked(PathBuf),
     /// The file is not what we wrote.
     #[error(
-        "the state file {path} is damaged ({reason}). It is left as it is. Mend it with `weft state edit`, put back a good \
+        "the state file {path} is damaged ({reason}). It is left as it is. Repair it with `weft state edit`, put back a good \
          copy, or give this peer's addresses up with `weft reset --force` (then run `weft rmpeer` for its old name on another peer)"
     )]
     Damaged {

@@ -176,7 +176,7 @@ fn containers_of_a_host_set_up_for_it_ask_weft_for_names_without_being_told() {
         let attached = bed.on("node02", &["weft", "attach", name]);
         assert_eq!(attached.code, Some(0), "{attached:?}");
         bed.ok("node02", &["docker", "rm", "-f", name]);
-        attached.said.contains("asks another resolver")
+        attached.said.contains("does not use weft's resolver")
     };
     assert!(is_told("plain", ""));
     assert!(!is_told("chose", "$(weft dns-args)"));

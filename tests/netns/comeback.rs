@@ -192,7 +192,7 @@ fn a_state_directory_that_is_mounted_late_is_not_overwritten() {
     );
     eventually("the status says so", SOON, || {
         let warnings = lab.report("host1").warnings;
-        let is_said = warnings.iter().any(|text| text.contains("mounted over"));
+        let is_said = warnings.iter().any(|text| text.contains("a mount over"));
         ensure(is_said, format!("{warnings:?}"))
     });
     assert_eq!(lab.ok("host1", &["ls", "/run/disk"]), "state.json\n");
@@ -282,7 +282,7 @@ fn a_launch_says_whom_it_connects_to_again_and_whose_address_is_wrong() {
     let wrong = lab.exec("host2", &["weft", "launch", "--host", "192.0.2.1"]);
     let said = wrong.failure(1);
     assert!(
-        said.contains("192.0.2.1 is no address of this host"),
+        said.contains("192.0.2.1 is not an address of this host"),
         "{said}"
     );
 }

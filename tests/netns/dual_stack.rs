@@ -118,7 +118,7 @@ fn ipv6_addresses_are_asked_for_like_others() {
     );
 
     for (range, why) in [
-        ("fe80::/64", "link's own"),
+        ("fe80::/64", "link-local"),
         ("ff02::/16", "multicast"),
         ("fd57::/127", "fewer than 4"),
         ("::/0", "IPv4"),

@@ -205,7 +205,10 @@ fn subnets_behind_hosts_are_reached_by_either_family() {
     for (words, said) in [
         (&["out"][..], "--for all"),
         (&["out", "--for=all"], "--host"),
-        (&["o t", "--to=10.8.0.0/16", "--host=host1"], "no name"),
+        (
+            &["o t", "--to=10.8.0.0/16", "--host=host1"],
+            "not a valid gateway name",
+        ),
         (&["in", "--to=10.32.0.0/24", "--host=host1"], "leads out"),
         (&["out", "--for=all", "--address=198.18.0.1"], "host1 has"),
         (&["out", "--for=all", "--address=198.18.0.2"], "host2 has"),

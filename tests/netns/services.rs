@@ -278,11 +278,11 @@ fn what_is_open_goes_on_and_what_is_broken_is_mended() {
     for (words, said) in [
         (
             &["a b", "--port=80", "--label=a=b"][..],
-            "no name of a service",
+            "not a valid service name",
         ),
         (
             &["a", "--port=80/sctp", "--label=a=b"],
-            "no port of a service",
+            "not a service port",
         ),
         (
             &["a", "--port=80", "--port=80:81", "--label=a=b"],

@@ -33,7 +33,7 @@ fn set_changes_one_setting_of_the_running_router_or_says_why_not() {
     set(&["conn_limit", " 7"]).success();
     for (words, why) in [
         (["trusted-subnets", "10.0.0.0/33"], "/0 to /32"),
-        (["conn-limit", "many"], "many is no number"),
+        (["conn-limit", "many"], "many is not a number"),
         (["log-level", "loud"], "debug"),
         (["mtu", "1300"], "mtu cannot change while the router runs"),
         (["colour", "red"], "there is no setting colour"),
@@ -74,7 +74,7 @@ fn a_file_has_settings_and_what_changes_in_it_is_taken_over() {
     write("nickname = \"two\"\ncolour = \"red\"\n");
     let refused = lab.exec("host2", &launch).failure(2);
     assert!(
-        refused.contains("/run/weft.toml: colour is no setting"),
+        refused.contains("/run/weft.toml: colour is not a setting"),
         "{refused}"
     );
     write("mtu = 9\n");

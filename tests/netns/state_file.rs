@@ -53,7 +53,10 @@ fn the_state_file_is_readable_and_can_be_mended_with_an_editor() {
     // Somebody corrects what they did wrong at first.
     let editor = "sed -i -e s/c1.weft.local./web/ -e t -e s/\\\"web\\\"/\\\"web.weft.local.\\\"/";
     let said = edit(editor, "y\\n");
-    assert!(said.said.contains("\"web\" is no full name"), "{said:?}");
+    assert!(
+        said.said.contains("\"web\" is not a fully qualified name"),
+        "{said:?}"
+    );
     let said = said.success();
     assert_eq!(said, "");
     assert!(

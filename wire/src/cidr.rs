@@ -64,7 +64,7 @@ impl fmt::Display for PrefixFault {
         }
         write!(
             f,
-            "{addr}/{prefix} would have all IPv4 addresses in it (::ffff:0:0/96)"
+            "{addr}/{prefix} would contain all IPv4 addresses (::ffff:0:0/96)"
         )
     }
 }
@@ -77,20 +77,22 @@ pub enum Unfit {
     TooSmall,
     /// 0.0.0.0/8, 127.0.0.0/8 or 224.0.0.0/4.
     #[error(
-        "addresses in 0.0.0.0/8, 127.0.0.0/8 and 224.0.0.0/4 are set aside for special uses (RFC 6890): take some of 10.0.0.0/8"
+        "addresses in 0.0.0.0/8, 127.0.0.0/8 and 224.0.0.0/4 are reserved for special use (RFC 6890): choose a range in 10.0.0.0/8"
     )]
     Reserved,
     /// An IPv6 range with too short a prefix.
     #[error("an IPv6 range has a prefix of {} bits at least", Cidr::MIN_PREFIX)]
     TooLarge,
     /// ::/8.
-    #[error("addresses in ::/8 are set aside for special uses (RFC 4291): take one of fd00::/8")]
+    #[error(
+        "addresses in ::/8 are reserved for special use (RFC 4291): choose a range in fd00::/8"
+    )]
     Special,
     /// fe80::/10.
-    #[error("addresses in fe80::/10 are each link's own (RFC 4291): take one of fd00::/8")]
+    #[error("addresses in fe80::/10 are link-local (RFC 4291): choose a range in fd00::/8")]
     LinkLocal,
     /// ff00::/8.
-    #[error("addresses in ff00::/8 are for multicast (RFC 4291): take one of fd00::/8")]
+    #[error("addresses in ff00::/8 are for multicast (RFC 4291): choose a range in fd00::/8")]
     Multicast,
 }
 
@@ -286,11 +288,11 @@ mod tests {
             ("fd57::/129", "prefix length 129 of fd57:: is above 128"),
             (
                 "::/0",
-                "::/0 would have all IPv4 addresses in it (::ffff:0:0/96)",
+                "::/0 would contain all IPv4 addresses (::ffff:0:0/96)",
             ),
             (
                 "::/80",
-                "::/80 would have all IPv4 addresses in it (::ffff:0:0/96)",
+                "::/80 would contain all IPv4 addresses (::ffff:0:0/96)",
             ),
         ] {
             let error = text.parse::<Cidr>().unwrap_err().to_string();

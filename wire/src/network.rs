@@ -35,7 +35,7 @@ pub struct Label(String);
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NetworkKeyError {
     /// Not of one of the four forms.
-    #[error("{0:?} is no network: give default, name:NAME, subnet:A.B.C.D/N or swarm:ID")]
+    #[error("{0:?} is not a network: give default, name:NAME, subnet:A.B.C.D/N or swarm:ID")]
     Form(String),
     /// Not a valid network name.
     #[error(
@@ -44,7 +44,7 @@ pub enum NetworkKeyError {
     )]
     Label(String),
     /// Not a subnet in canonical form.
-    #[error("{0:?} is no subnet: write it as A.B.C.D/N, with no bits set behind the first N")]
+    #[error("{0:?} is not a subnet: write it as A.B.C.D/N, with no bits set after the first N")]
     Subnet(String),
 }
 

@@ -72,8 +72,8 @@ fn users(text: &str) -> Result<Users, String> {
     if text.eq_ignore_ascii_case("all") {
         return Ok(Users::All);
     }
-    let (key, value) =
-        label(text).map_err(|_| format!("{text:?} is no label such as role=web, and not `all`"))?;
+    let (key, value) = label(text)
+        .map_err(|_| format!("{text:?} is neither a label, such as role=web, nor `all`"))?;
     Ok(Users::Label(key, value))
 }
 

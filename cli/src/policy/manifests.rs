@@ -26,7 +26,7 @@ pub(crate) fn parse(file: &Path, text: &str) -> anyhow::Result<Vec<Value>> {
     let file = file.display();
     let documents = pieces(text).into_iter().map(Yaml::load_from_str);
     let documents = documents.collect::<Result<Vec<_>, _>>();
-    let documents = documents.with_context(|| format!("{file} is no YAML"))?;
+    let documents = documents.with_context(|| format!("{file} is not valid YAML"))?;
     let values = documents.into_iter().flatten().map(value);
     let values = values.collect::<Result<Vec<_>, _>>();
     let values =
@@ -71,7 +71,7 @@ fn value(yaml: Yaml<'_>) -> Result<Value, &'static str> {
         Yaml::Mapping(pairs) => {
             let pairs = pairs.into_iter().map(|(key, of)| {
                 let key = value(key)?;
-                let key = key.as_str().ok_or("a key that is no text")?;
+                let key = key.as_str().ok_or("a key that is not a string")?;
                 Ok((key.to_owned(), value(of)?))
             });
             let pairs: Result<Map<_, _>, &str> = pairs.collect();
@@ -146,8 +146,8 @@ mod tests {
     fn what_is_no_manifest_is_said_with_its_file() {
         for (text, said) in [
             ("", "there is no policy in p.yaml"),
-            ("a: [", "p.yaml is no YAML"),
-            ("1: 2", "p.yaml has a key that is no text"),
+            ("a: [", "p.yaml is not valid YAML"),
+            ("1: 2", "p.yaml has a key that is not a string"),
         ] {
             let error = parse(Path::new("p.yaml"), text).unwrap_err().to_string();
             assert!(error.starts_with(said), "{error}");

@@ -66,7 +66,7 @@ impl Scope<'_> {
                 let fields = fields.into_iter();
                 fields.map(|(name, item)| (name.into(), item)).collect()
             }
-            (Kind::Range, _) => return Err(wrong(&block.over, "this is no list")),
+            (Kind::Range, _) => return Err(wrong(&block.over, "this is not a list")),
             (Kind::If | Kind::With, value) => vec![(Value::Null, value)],
         };
         for (at, item) in items {

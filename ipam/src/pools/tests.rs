@@ -106,9 +106,9 @@ fn a_container_has_an_address_of_each_family_and_both_are_freed_at_once() {
 fn ranges_of_special_ipv6_addresses_are_refused_in_words() {
     let mut pools = pools(&["10.32.0.0/12"]);
     for (text, why) in [
-        ("fe80::/64", "each link's own"),
+        ("fe80::/64", "link-local"),
         ("ff00::/8", "multicast"),
-        ("::/96", "special uses"),
+        ("::/96", "special use"),
         ("f000::/4", "at least"),
         ("fd57::/127", "fewer than 4"),
     ] {

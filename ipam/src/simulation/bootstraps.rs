@@ -347,7 +347,7 @@ fn of_ipv6_the_first_address_alone_is_refused_and_prefixes_are_longer() {
             129,
             "prefix length 129 of fd57:1::7 is above 128",
         ),
-        ("fd57:1::7", 0, "would have all IPv4 addresses in it"),
+        ("fd57:1::7", 0, "would contain all IPv4 addresses"),
         ("10.32.0.7", 33, "prefix length 33 of 10.32.0.7 is above 32"),
     ] {
         let id = crate::RequestId(1000 + u64::from(prefix));

@@ -43,7 +43,7 @@ pub enum ForwardError {
     )]
     Switched(String),
     /// An exposed host's rules are not there.
-    #[error("traffic between containers and the world around this host may not pass: {0}")]
+    #[error("traffic between containers and external networks may be blocked: {0}")]
     Exposed(String),
     /// A container could make the host take it for a router.
     #[error(

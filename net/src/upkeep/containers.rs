@@ -191,7 +191,7 @@ impl Containers {
             return;
         };
         if self.repair_backoff.wait(name, Instant::now()).is_some() {
-            return known.lacks("somebody changes it again and again");
+            return known.lacks("it is being changed repeatedly");
         }
         let place = Place {
             port: name.to_owned(),
@@ -255,7 +255,7 @@ impl Containers {
             return false;
         };
         let (whole, note) = (whole.clone(), known.port.note.clone());
-        known.lacks("somebody took its link away");
+        known.lacks("its link was deleted");
         // A detach notifies the router right after it removes the link.
         if since.elapsed() < DETACHED || self.repair_backoff.wait(name, Instant::now()).is_some() {
             return true;

@@ -61,10 +61,13 @@ impl fmt::Display for Fault {
                 "the TAP device {tap} is missing, so containers reach none on other hosts"
             ),
             Self::Tap { tap, bridge } => {
-                write!(f, "the link {tap} is down, changed or no port of {bridge}")
+                write!(
+                    f,
+                    "the link {tap} is down, changed or not a port of {bridge}"
+                )
             }
             Self::Vxlan { device, bridge } => {
-                write!(f, "the link {device} is no port of {bridge}")
+                write!(f, "the link {device} is not a port of {bridge}")
             }
             Self::Unmarked { end, bridge } => {
                 write!(f, "the link {end} does not say that it belongs to {bridge}")
@@ -72,7 +75,7 @@ impl fmt::Display for Fault {
             Self::End { end, bridge } => {
                 write!(
                     f,
-                    "a container's link {end} is down, changed or no port of {bridge}"
+                    "a container's link {end} is down, changed or not a port of {bridge}"
                 )
             }
             Self::Joint { bridge, other } => {

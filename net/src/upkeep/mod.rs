@@ -229,7 +229,7 @@ impl Reconciler {
         match self.repair_backoff.wait(&thing, Instant::now()) {
             None => thing,
             Some(_) => format!(
-                "{thing}, again and again: another program on this host changes it; have that leave weft's links alone (`nmcli device set LINK managed no`, or `Unmanaged=yes` in a .network file)"
+                "{thing}, repeatedly: another program on this host changes it; make it leave weft's links alone (`nmcli device set LINK managed no`, or `Unmanaged=yes` in a .network file)"
             ),
         }
     }

@@ -39,11 +39,11 @@ use crate::nft::{self, NftError};
 pub enum GuardError {
     /// There is no tool to do it with.
     #[error(
-        "there is no `nft` on this host to keep strangers out of the VXLAN port: install it with `apt-get install nftables`"
+        "there is no `nft` on this host to close the VXLAN port to non-members: install it with `apt-get install nftables`"
     )]
     NoTool,
     /// The tool cannot be run, or refused.
-    #[error("strangers cannot be kept out of the VXLAN port: {0}")]
+    #[error("the VXLAN port cannot be closed to non-members: {0}")]
     Refused(String),
 }
 

@@ -52,7 +52,7 @@ pub enum AttachError {
     #[error("{0}")]
     Interface(#[from] InterfaceError),
     /// There is no MAC for it.
-    #[error("the system gives no random numbers: {0}")]
+    #[error("the system provides no random numbers: {0}")]
     Random(#[from] getrandom::Error),
     /// The name could not be registered.
     #[error("the name {name} is not registered: {source}")]
@@ -81,7 +81,7 @@ pub enum AttachError {
     #[error("interrupted: nothing was attached")]
     Interrupted,
     /// There was no address in time.
-    #[error("no address within {} s: `weft status ipam` on this host says what is waited for", .0.as_secs())]
+    #[error("no address within {} s: `weft status ipam` on this host says why", .0.as_secs())]
     NoAddressYet(Duration),
 }
 

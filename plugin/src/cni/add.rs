@@ -113,7 +113,7 @@ fn with_gateways(wanted: Vec<Route>, hosts: &[Cidr]) -> Vec<(Cidr, IpAddr)> {
         match gw.or_else(|| hosts.find(|host| host.is_ipv4() == dst.addr().is_ipv4())) {
             Some(gateway) => routes.push((dst, gateway)),
             None => note(&format!(
-                "there is no way to {dst}: the host has no address of that family on the network"
+                "there is no route to {dst}: the host has no address of that family on the network"
             )),
         }
     }

@@ -162,7 +162,7 @@ impl Config {
             };
             let cidr = cidr.ok_or_else(|| {
                 Failure::config(format!(
-                    "{text} is no address of the network: write it as ADDRESS/N"
+                    "{text} is not a valid address: write it as ADDRESS/N"
                 ))
             })?;
             if !specs.contains(&AddressSpec::Exact(cidr)) {

@@ -30,7 +30,7 @@ impl Failure {
     pub(super) fn version(version: &str) -> Self {
         Self::new(
             1,
-            format!("version {version:?} of the specification is not spoken"),
+            format!("version {version:?} of the specification is not supported"),
         )
     }
 

@@ -84,7 +84,7 @@ async fn answer_to(text: &str) -> Result<String, Failure> {
             let ready = client.ready().await;
             ready.map_err(|error| Failure::not_ready(&error))?;
         }
-        _ => return Err(Failure::variable("CNI_COMMAND", "is none that weft knows")),
+        _ => return Err(Failure::variable("CNI_COMMAND", "is not a known command")),
     }
     Ok(String::new())
 }

@@ -104,7 +104,7 @@ pub fn unlink(dir: &Path, name: &str) -> io::Result<()> {
     // The plugin may be the copy that a node has.
     if found.is_ok_and(|found| !found.is_symlink() && ![NAME, CONF].contains(&name)) {
         let why = format!(
-            "{} is there, and is no link of weft's: choose another directory, or delete it if nothing uses it",
+            "{} exists, and is not a link that weft created: choose another directory, or delete it if nothing uses it",
             path.display()
         );
         return Err(io::Error::new(ErrorKind::AlreadyExists, why));

@@ -92,7 +92,7 @@ impl FromStr for Daemon {
             .filter(|path| path.starts_with('/'));
         let no_address = || {
             DaemonError::Failed(format!(
-                "{text:?} is no address of Docker: give unix:///PATH"
+                "{text:?} is not a Docker socket address: give unix:///PATH"
             ))
         };
         path.map(|path| Self(path.into())).ok_or_else(no_address)
@@ -115,7 +115,7 @@ impl std::fmt::Display for Daemon {
 fn unreachable(daemon: &Daemon, source: &io::Error) -> String {
     let kind = source.kind();
     if matches!(kind, ErrorKind::NotFound | ErrorKind::ConnectionRefused) {
-        format!("dockerd is not running: nobody answers on {daemon}")
+        format!("dockerd is not running: nothing answers on {daemon}")
     } else if kind == ErrorKind::PermissionDenied {
         format!(
             "no permission to open {daemon}: run this as root, or as a member of the socket's group"

@@ -104,13 +104,13 @@ pub(super) async fn put_right(docker: &Docker, router: &Client, name: &str) -> a
         }
         [one] if one.chosen || one.subnet == wanted => one.id.clone(),
         [one] => bail!(
-            "it has the subnet {}, but new addresses are of {wanted}: remove the containers that are on it, and it is made anew",
+            "it has the subnet {}, but new addresses are of {wanted}: remove the containers that are on it, and it is recreated",
             one.subnet
         ),
         _ => {
             let ids: Vec<_> = left.into_iter().map(|one| one.id).collect();
             bail!(
-                "there are several of that name with containers on them, {}: remove the containers of all but one, and what is too much goes by itself",
+                "there are several of that name with containers on them, {}: remove the containers of all but one, and the duplicates are removed automatically",
                 ids.join(", ")
             )
         }

@@ -115,9 +115,7 @@ pub(crate) enum PluginError {
         "weft: the router does not answer, in {0:?} now and for longer before: see `weft status` and the router's log"
     )]
     Silent(Duration),
-    #[error(
-        "weft: there was no address in {range} within {limit:?}: `weft status ipam` says what is waited for"
-    )]
+    #[error("weft: there was no address in {range} within {limit:?}: `weft status ipam` says why")]
     NoAddress { range: String, limit: Duration },
     #[error("weft: {0}{hint}", hint = hint(.0))]
     Router(#[from] CallError),
@@ -174,7 +172,7 @@ pub(crate) enum PluginError {
     Endpoint(String),
     #[error("weft: {0:?} is not a MAC")]
     Mac(String),
-    #[error("weft: the system gives no random numbers: {0}")]
+    #[error("weft: the system provides no random numbers: {0}")]
     Random(#[from] getrandom::Error),
 }
 

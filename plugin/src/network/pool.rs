@@ -40,7 +40,7 @@ impl FromStr for Space {
         match text {
             "weftlocal" | "weavelocal" | "weave" => Ok(Self::Local),
             "weftglobal" | "weaveglobal" => Ok(Self::Global),
-            _ => bail!("{text:?} is no address space of this plugin"),
+            _ => bail!("{text:?} is not an address space of this plugin"),
         }
     }
 }
@@ -57,7 +57,7 @@ impl Pool {
         for cidr in [subnet, range] {
             ensure!(
                 cidr.subnet() == cidr,
-                "{cidr} is not a subnet: bits behind the first {} are set",
+                "{cidr} is not a subnet: bits after the first {} are set",
                 cidr.prefix()
             );
         }
@@ -90,7 +90,7 @@ impl FromStr for Pool {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let not_ours = || format!("{text:?} is no address pool of this plugin");
+        let not_ours = || format!("{text:?} is not an address pool of this plugin");
         let parts: Vec<&str> = text.split('-').collect();
         let (space, subnet, range, tag) = match parts[..] {
             [space @ "weave", subnet, range] => (space, subnet, range, "0"),

@@ -107,7 +107,7 @@ impl FromStr for Endpoint {
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
         let wrong =
-            || anyhow!("{text:?} is no place to listen: give tcp://IP:PORT or unix:///PATH");
+            || anyhow!("{text:?} is not a listen address: give tcp://IP:PORT or unix:///PATH");
         if let Some(path) = text
             .strip_prefix("unix://")
             .or(text.starts_with('/').then_some(text))

@@ -149,7 +149,7 @@ impl Proxy {
                 loss = socket.as_ref().lost() => loss,
             };
             if loss == Loss::Replaced {
-                warn!(socket = %path, "another program has taken the socket's place");
+                warn!(socket = %path, "another program has replaced the socket");
                 return Ok(());
             }
             info!(socket = %path, "the socket was deleted: recreating it");

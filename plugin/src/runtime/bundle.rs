@@ -31,7 +31,7 @@ impl Bundle {
         let text = fs::read(&path).map_err(cannot("read", &path))?;
         let config = serde_json::from_slice(&text);
         let config =
-            config.map_err(|error| anyhow!("{} is no JSON object: {error}", path.display()))?;
+            config.map_err(|error| anyhow!("{} is not a JSON object: {error}", path.display()))?;
         Ok(Self { path, config })
     }
 
@@ -291,7 +291,7 @@ mod tests {
             fs::write(&path, text).unwrap();
             let error = Bundle::open(dir.path()).unwrap_err();
             let said = error.to_string();
-            assert!(said.contains("is no JSON object"), "{text:?}: {said}");
+            assert!(said.contains("is not a JSON object"), "{text:?}: {said}");
         }
     }
 

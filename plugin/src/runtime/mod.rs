@@ -118,7 +118,7 @@ fn is_other_program(path: &Path, own: Option<(u64, u64)>) -> bool {
 
 const SOCKET: &str = "WEFT_SOCKET";
 const NO_RUNC: &str = "there is no runc in PATH or the usual directories: install runc, or set WEFT_RUNC in dockerd's environment";
-const CHECKPOINT: &str = "a container of weft's runtime cannot go on from a checkpoint, since runc does not call weft then: start it without --checkpoint, or make it with --runtime=runc";
+const CHECKPOINT: &str = "a container of weft's runtime cannot be restored from a checkpoint, since runc does not call weft then: start it without --checkpoint, or make it with --runtime=runc";
 /// Where runc is when PATH does not lead to it: dockerd may run with next to no environment.
 const USUAL_DIRS: [&str; 5] = [
     "/usr/local/sbin",

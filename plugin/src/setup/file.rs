@@ -30,7 +30,7 @@ impl File {
             // dockerd takes an empty file for one without settings.
             Some(text) if text.trim().is_empty() => Some(Map::new()),
             Some(text) => Some(serde_json::from_str(&text).map_err(|error| {
-                anyhow!("{} is no JSON object ({error}): put it right first, dockerd does not start with it either", path.display())
+                anyhow!("{} is not a JSON object ({error}): fix it first, dockerd does not start with it either", path.display())
             })?),
         };
         let before = fs::read(&path).unwrap_or_default();

@@ -23,7 +23,7 @@ pub(crate) enum ChunkError {
     Empty,
     #[error("a chunk has the unknown kind {0}")]
     Kind(u8),
-    #[error("more than {MAX_HELD} bytes came while none could be taken")]
+    #[error("more than {MAX_HELD} bytes arrived while the connection was paused")]
     Overrun,
 }
 

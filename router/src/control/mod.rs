@@ -128,9 +128,9 @@ pub(crate) enum ChannelError {
     /// The third handshake message does not open.
     #[error("the two passwords differ; both ends need the same --password")]
     WrongPassword,
-    #[error("the handshake was disturbed: {0}")]
+    #[error("the handshake failed: {0}")]
     Handshake(snow::Error),
-    #[error("a sealed piece does not open: {0}")]
+    #[error("a record cannot be decrypted: {0}")]
     Sealed(snow::Error),
     #[error("{0} was not due")]
     NotDue(&'static str),

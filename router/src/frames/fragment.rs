@@ -84,7 +84,7 @@ pub struct Reassembly {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum PieceError {
     /// It is a duplicate.
-    #[error("this piece of the message was there before")]
+    #[error("this fragment is a duplicate")]
     Repeated,
     /// It is inconsistent with other pieces of its message.
     #[error("the pieces of the message do not agree on how it was split")]

@@ -71,7 +71,7 @@ pub enum Event {
 
 /// There is no room for another registered MAC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("{MAX_REGISTERED} containers have told their MACs already")]
+#[error("{MAX_REGISTERED} containers have registered their MACs already")]
 pub struct Full;
 
 /// The MACs of this host, and what of them is published.

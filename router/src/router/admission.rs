@@ -111,7 +111,7 @@ impl Router {
                 continue;
             }
             if ours.1 == theirs.1 {
-                let text = "the connection there is works";
+                let text = "the existing connection works";
                 self.refuse(conn, RefusalReason::Duplicate, text, now);
             } else if ours < theirs {
                 self.end(conn, End::Refuse(clone_of(there)), now);
@@ -252,7 +252,7 @@ impl Router {
     fn over_limit(&self) -> Refusal {
         let limit = self.config.conn_limit;
         let text = format!(
-            "there are to be {limit} connections; connect to other peers, or see --conn-limit"
+            "the limit is {limit} connections; connect to other peers, or see --conn-limit"
         );
         Refusal::new(RefusalReason::Limit, text)
     }

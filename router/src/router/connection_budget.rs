@@ -132,7 +132,7 @@ impl Router {
         });
         let ours: Vec<_> = ours.map(|(_, conn)| *conn).take(MAX_DROPPED).collect();
         for conn in ours {
-            let text = "it carries nothing, and peers are reached over others";
+            let text = "it carries nothing, and traffic is relayed by other peers";
             self.refuse(conn, RefusalReason::Unneeded, text, now);
         }
     }

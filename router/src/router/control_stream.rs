@@ -105,7 +105,7 @@ impl Router {
         };
         match link.channel.send(message) {
             Ok(()) => self.transmit(conn, now),
-            Err(_) => self.hang_up(conn, "its sealing key is used up", now),
+            Err(_) => self.hang_up(conn, "its encryption key has reached its usage limit", now),
         }
     }
 

@@ -35,7 +35,7 @@ impl Router {
             link.up().is_some() && is_in(&before, ip) != is_in(&self.config.trusted, ip)
         });
         for conn in links.map(|(conn, _)| *conn).collect::<Vec<_>>() {
-            self.hang_up(conn, "made anew: another network is trusted", now);
+            self.hang_up(conn, "recreated: the trusted subnets have changed", now);
         }
         self.finish(now);
     }

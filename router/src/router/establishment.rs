@@ -157,17 +157,17 @@ impl Router {
                 self.end(conn, End::Closed(why), now);
             }
             Stage::Contest { over, .. } => {
-                let why = "it gave no sign of life when its peer came anew";
+                let why = "it did not respond when its peer reconnected";
                 self.hang_up(*over, why, now);
             }
             Stage::Standby { .. } => {
-                let text = "the other connection between the two goes on";
+                let text = "the other connection between the two is kept";
                 self.refuse(conn, RefusalReason::Duplicate, text, now);
             }
             Stage::Up(up) => {
                 if link.is_silent(now) {
                     let why = format!(
-                        "nothing was heard over TCP for {} s",
+                        "nothing was received over TCP for {} s",
                         KEEPALIVE_TIMEOUT.as_secs()
                     );
                     self.end(conn, End::Closed(why), now);

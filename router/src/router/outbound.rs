@@ -170,7 +170,7 @@ impl Router {
         } else if let Some(link) = self.conns.links.get(&conn)
             && link.up().is_none()
         {
-            self.hang_up(conn, "it is not wanted any more", now);
+            self.hang_up(conn, "it is no longer needed", now);
         }
     }
 

@@ -139,12 +139,12 @@ impl Router {
             return Ok(());
         };
         if hello.name != meant {
-            let text = format!("{meant} was meant, and {} has answered", hello.name);
+            let text = format!("{meant} was expected, but {} answered", hello.name);
             return Err(Refusal::new(RefusalReason::Protocol, text));
         }
         if name_of_key(key) != meant {
-            let text = "over others only peers are connected whose name is made from their key: \
-                        somebody in between could pass for one with a --name of its own";
+            let text = "relayed connections need peer names that are derived from keys: \
+                        a relay could impersonate a peer that has a custom --name";
             return Err(Refusal::new(RefusalReason::NameClash, text));
         }
         Ok(())
@@ -240,7 +240,7 @@ impl Router {
 pub(super) fn in_vain(to: SocketAddr) -> Refusal {
     let text = format!(
         "nothing came from {to}: a firewall, or a NAT that gives each destination a port of its own; \
-         frames go over others"
+         frames are relayed by other peers"
     );
     Refusal::new(RefusalReason::NoHeartbeat, text)
 }

@@ -95,7 +95,7 @@ impl Router {
             info: match &link.stage {
                 Stage::Greeting { .. } => "handshake".to_owned(),
                 Stage::Contest { .. } => {
-                    "asking whether another connection of this peer lives".to_owned()
+                    "checking whether another connection of this peer is alive".to_owned()
                 }
                 Stage::Standby { .. } => "the peer chooses between two connections".to_owned(),
                 Stage::Up(up) => self.over_others(conn, waits_for(up)),

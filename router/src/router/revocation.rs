@@ -29,7 +29,7 @@ impl Router {
         // Connections waiting to replace another one are ended first.
         ended.sort_unstable();
         for (_, conn) in ended {
-            let text = "the network has another password, which this host was not told";
+            let text = "the network has a new password, which this host did not receive";
             self.refuse(conn, RefusalReason::WrongPassword, text, now);
         }
         self.finish(now);

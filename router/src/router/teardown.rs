@@ -144,7 +144,11 @@ impl Router {
         let conn = self.conns.links.iter().find(|(_, link)| is_theirs(link));
         let conn = conn.map(|(conn, _)| *conn);
         if let Some(conn) = conn {
-            self.hang_up(conn, "it made room for others", now);
+            self.hang_up(
+                conn,
+                "it was closed to make room for other connections",
+                now,
+            );
         }
     }
 

@@ -75,7 +75,7 @@ impl Node {
             let known = known.find(|(name, nick)| *nick == host || name.to_string() == *host);
             match known {
                 None => trouble.push(format!(
-                    "no host {host} is known: `weft status peers` lists the hosts there are"
+                    "no host {host} is known: `weft status peers` lists the known hosts"
                 )),
                 Some((name, _)) if *name != self.config.name && !reached.contains_key(name) => {
                     trouble.push(format!("{host} is not connected"));

@@ -38,7 +38,7 @@ pub enum SegmentError {
     #[error("a super-frame of a kind that was not asked for")]
     Kind,
     /// It would keep us busy for long.
-    #[error("a super-frame stands for more than {MAX_FRAMES} frames")]
+    #[error("a super-frame holds more than {MAX_FRAMES} frames")]
     TooMany,
 }
 

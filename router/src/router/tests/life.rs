@@ -117,7 +117,7 @@ fn tcp_silence_ends_a_connection_and_it_comes_back() {
     assert!(
         net.failure(1)
             .info
-            .starts_with("nothing was heard over TCP for 20 s")
+            .starts_with("nothing was received over TCP for 20 s")
     );
     net.cut.clear();
     net.run_secs(15);
