@@ -52,6 +52,12 @@ fn set_changes_one_setting_of_the_running_router_or_says_why_not() {
     }
     set(&["trusted-subnets"]).success();
     becomes(false);
+
+    // The new list replaces the one that was set last, not the one of the launch.
+    let targets = || lab.ok("host2", &["weft", "status", "targets"]);
+    assert!(targets().contains("host1"), "{}", targets());
+    set(&["peers"]).success();
+    assert!(!targets().contains("host1"), "{}", targets());
 }
 
 #[test]
