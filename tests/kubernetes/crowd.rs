@@ -1,6 +1,7 @@
 //! Many pods at once.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -13,12 +14,15 @@ const COUNT: usize = 200;
 /// How long a busy machine may take for all of them.
 const PODS_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// Each gets its own address of both families, and gives them back. Says how long the plugins took, which is mostly the wait for a
-/// processor.
+/// Each gets its own address of both families, and gives them back. Says how long weft's `ADD` took, and how long
+/// containerd needed for all plugins together.
 pub(crate) fn come_and_go(cluster: &Cluster) -> String {
     let nodes = ["n1", "n2"];
     let before = nodes.map(|node| held(cluster, node));
     let calls = nodes.map(|node| calls(cluster, node));
+    nodes
+        .iter()
+        .for_each(|node| start_accounting(cluster, node));
     let pods: Vec<Value> = (0..COUNT)
         .map(|number| pod(number, nodes[number % 2]))
         .collect();
@@ -43,7 +47,15 @@ pub(crate) fn come_and_go(cluster: &Cluster) -> String {
             took.push((limit, count - old));
         }
     }
-    let median = median(&took);
+    let all_plugins = median(&took) * 1000.0;
+    // The kernel records the name of the thread that ends last, which is `weft-cni` or `weft-netns`.
+    let [weft, loopback, portmap] = ["weft-", "loopback", "portmap"].map(|plugin| {
+        let lifetimes = nodes.map(|node| lifetimes(cluster, node, plugin));
+        let mut lifetimes = lifetimes.concat();
+        assert!(lifetimes.len() >= COUNT, "{plugin}: {lifetimes:?}");
+        lifetimes.sort_by(f32::total_cmp);
+        lifetimes[lifetimes.len() / 2]
+    });
     cluster.kubectl("delete pods -l crowd --wait=false");
     eventually("all addresses are free again", PODS_TIMEOUT, || {
         let now = nodes.map(|node| held(cluster, node));
@@ -53,9 +65,27 @@ pub(crate) fn come_and_go(cluster: &Cluster) -> String {
     });
     let down = begin.elapsed().as_secs_f64() - up;
     format!(
-        ": up in {up:.0} s, gone in {down:.0} s, ADD at the median at most {:.0} ms",
-        median * 1000.0
+        ": up in {up:.0} s, gone in {down:.0} s; ADD at the median under {weft:.0} ms (loopback {loopback:.0}, \
+         portmap {portmap:.0}; containerd for all three {all_plugins:.0})"
     )
+}
+
+/// Has the kernel record each process of a node that ends from now on, see acct(2).
+fn start_accounting(cluster: &Cluster, node: &str) {
+    let call = "import ctypes, sys; sys.exit(ctypes.CDLL(None).acct(b'/run/acct'))";
+    let line = format!(": > /run/acct && python3 -c \"{call}\"");
+    cluster.on(node, &line).success();
+}
+
+/// For each process whose name starts with `program`, an upper bound of the time from `fork` to `exit`, in milliseconds.
+fn lifetimes(cluster: &Cluster, node: &str, program: &str) -> Vec<f32> {
+    let records = fs::read(cluster.path(node, "run/acct")).unwrap();
+    // `struct acct_v3`: `ac_etime`, in whole hundredths of a second, is at 28 and `ac_comm` at 48.
+    let records = records.chunks_exact(64);
+    let runs = records.filter(|record| record[48..].starts_with(program.as_bytes()));
+    runs.map(|record| f32::from_ne_bytes(record[28..32].try_into().unwrap()))
+        .map(|hundredths| (hundredths + 1.0) * 10.0)
+        .collect()
 }
 
 fn pod(number: usize, node: &str) -> Value {
