@@ -244,7 +244,7 @@ mod tests {
         log.drain();
         let text = String::from_utf8(disk.lock.lock().unwrap().clone()).unwrap();
         assert_eq!(text.matches("refused").count(), MAX_ALIKE as usize);
-        assert!(text.contains("left out for up to a minute\n"), "{text}");
+        assert!(text.contains("suppressed for up to a minute\n"), "{text}");
         assert!(text.contains("something else"), "{text}");
         tracing::subscriber::with_default(
             tracing_subscriber::fmt().with_writer(log.clone()).finish(),

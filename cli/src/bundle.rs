@@ -145,7 +145,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let client = Client::new(folder.path().join("weft.sock"));
         let text = runtime.block_on(everything(&client));
-        assert!(text.contains("==== weft report\nnot to be had: "), "{text}");
+        assert!(text.contains("==== weft report\nunavailable: "), "{text}");
         assert!(text.contains("==== uname -a\nLinux "), "{text}");
     }
 }

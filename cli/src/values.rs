@@ -344,7 +344,7 @@ pub(crate) fn number<N: TryFrom<u64>>(
         let unit_fits = unit.is_empty() || units.contains(&unit.to_lowercase().as_str());
         let number = digits.parse().ok().filter(|_| unit_fits);
         let Some(number) = number else {
-            return Err(format!("{text} is no {what}"));
+            return Err(format!("{text} is not a {what}"));
         };
         let fits = range.contains(&number).then(|| N::try_from(number).ok());
         fits.flatten().ok_or_else(|| {

@@ -152,7 +152,7 @@ pub(crate) mod tests {
         let later = r#"{ "name": "out", "to": ["0.0.0.0/0"], "inner": "10.32.0.9/12", "hosts": ["a"], "more": 1 }"#;
         assert_eq!(Gateway::parse(later), None);
         for (wrong, said) in [
-            (json!({ "name": "a b" }), "no name of a gateway"),
+            (json!({ "name": "a b" }), "not a valid gateway name"),
             (json!({ "to": [] }), "needs a destination"),
             (json!({ "to": ["::/0"] }), "two address families"),
             (json!({ "address": "fd00::1" }), "two address families"),

@@ -155,8 +155,8 @@ pub(crate) mod tests {
         assert_eq!(Service::parse(&later), None);
         let twice = json!([{ "port": 80, "target": 80 }, { "port": 80, "target": 81 }]);
         for (wrong, said) in [
-            (json!({ "name": "a b" }), "no name of a service"),
-            (json!({ "name": "a-" }), "no name of a service"),
+            (json!({ "name": "a b" }), "not a valid service name"),
+            (json!({ "name": "a-" }), "not a valid service name"),
             (json!({ "ports": [] }), "needs a port"),
             (json!({ "ports": twice }), "80/tcp is given twice"),
             (json!({ "labels": {} }), "needs a label"),
