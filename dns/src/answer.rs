@@ -7,13 +7,11 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use hickory_proto::op::{Edns, Message, MessageType, Metadata, ResponseCode, emit_message_parts};
-use hickory_proto::rr::rdata::{HINFO, PTR, SOA};
-use hickory_proto::rr::{self, DNSClass, RData, RecordType};
-use hickory_proto::serialize::binary::BinEncoder;
 use rand_core::Rng;
 
-use crate::query::{Query, QueryError};
+use crate::labels::{LOCALHOST, Labels};
+use crate::query::{Header, PLAIN_UDP, Query, QueryError, class, flag, kind};
+use crate::reply::{Code, Data, Reply};
 use crate::{Domain, Name, NameTable};
 
 /// The transport of a query, which limits the size of its reply.
@@ -79,51 +77,41 @@ pub fn answer(
     let query = match Query::parse(query) {
         Ok(query) => query,
         Err(QueryError::NotAQuery) => return Answer::Ignore,
-        Err(QueryError::Operation(metadata)) => return rejection(&metadata, ResponseCode::NotImp),
-        Err(QueryError::Malformed(metadata)) => return rejection(&metadata, ResponseCode::FormErr),
+        Err(QueryError::Operation(header)) => return rejection(header, Code::NotImp),
+        Err(QueryError::Malformed(header)) => return rejection(header, Code::FormErr),
     };
     let Some(finding) = find(&query, view, is_elsewhere) else {
         return Answer::Forward;
     };
     let limit = match transport {
         Transport::Tcp => u16::MAX,
-        Transport::Udp => most_over_udp(&query),
+        Transport::Udp => query.udp_limit(),
     };
-    let (message, verdict) = reply(&query, finding, view, limit, rng);
-    encoded(message, limit).map_or(Answer::Ignore, |bytes| Answer::Reply { bytes, verdict })
+    reply(&query, finding, view, limit, rng)
 }
 
 /// A reply that came over a connection, as it goes to a client that asked over UDP: if it is too long, only
 /// word of that, so that the client asks again over a connection itself.
 pub fn over_udp(reply: Vec<u8>, query: &[u8]) -> Vec<u8> {
     match Query::parse(query) {
-        Ok(query) if reply.len() > usize::from(most_over_udp(&query)) => {
-            let mut message = response(&query, ResponseCode::NoError);
-            message.metadata.truncation = true;
-            encoded(message, PLAIN_UDP).unwrap_or(reply)
+        Ok(query) if reply.len() > usize::from(query.udp_limit()) => {
+            let mut empty = Reply::new(&query, Code::NoError, PLAIN_UDP);
+            empty.set(flag::TRUNCATED);
+            empty.finish()
         }
         Ok(_) | Err(_) => reply,
     }
 }
 
-/// What the client takes in one datagram.
-fn most_over_udp(query: &Query) -> u16 {
-    let edns = query.edns.as_ref();
-    edns.map_or(PLAIN_UDP, |edns| {
-        edns.max_payload().clamp(PLAIN_UDP, MAX_UDP)
-    })
-}
-
 /// The reply to a query that no upstream server answered (SERVFAIL); none if it is not a query.
 pub fn failure(query: &[u8]) -> Option<Vec<u8>> {
-    let message = match Query::parse(query) {
-        Ok(query) => response(&query, ResponseCode::ServFail),
-        Err(QueryError::NotAQuery) => return None,
-        Err(QueryError::Operation(metadata) | QueryError::Malformed(metadata)) => {
-            error(&metadata, ResponseCode::ServFail)
+    match Query::parse(query) {
+        Ok(query) => Some(Reply::new(&query, Code::ServFail, PLAIN_UDP).finish()),
+        Err(QueryError::NotAQuery) => None,
+        Err(QueryError::Operation(header) | QueryError::Malformed(header)) => {
+            Some(Reply::bare(header, Code::ServFail))
         }
-    };
-    encoded(message, PLAIN_UDP)
+    }
 }
 
 /// The result of looking a question up in the table.
@@ -136,7 +124,7 @@ enum Finding {
     Any,
     NoData,
     NoName,
-    Refused(ResponseCode),
+    Refused(Code),
 }
 
 /// Where the queried name belongs.
@@ -152,22 +140,26 @@ enum Place {
 }
 
 /// None if an upstream server is to be asked.
-fn find(query: &Query, view: &View<'_>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Option<Finding> {
-    let kind = query.question.query_type();
-    if matches!(kind, RecordType::AXFR | RecordType::IXFR) {
+fn find(
+    query: &Query<'_>,
+    view: &View<'_>,
+    is_elsewhere: impl Fn(IpAddr) -> bool,
+) -> Option<Finding> {
+    let kind = query.kind;
+    if matches!(kind, kind::AXFR | kind::IXFR) {
         // We do not serve zone transfers, and one from upstream would span several replies.
-        return Some(Finding::Refused(ResponseCode::Refused));
+        return Some(Finding::Refused(Code::Refused));
     }
-    let place = place(query.question.name(), kind, view)?;
-    if query.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
-        return Some(Finding::Refused(ResponseCode::BADVERS));
+    let place = place(query.name, kind, view)?;
+    if query.edns.is_some_and(|edns| edns.version > 0) {
+        return Some(Finding::Refused(Code::BadVers));
     }
-    if !matches!(query.question.query_class(), DNSClass::IN | DNSClass::ANY) {
-        return Some(Finding::Refused(ResponseCode::Refused));
+    if !matches!(query.class, class::IN | class::ANY) {
+        return Some(Finding::Refused(Code::Refused));
     }
     Some(match place {
-        Place::Apex if kind == RecordType::SOA => Finding::Authority,
-        Place::Apex if kind == RecordType::ANY => Finding::Any,
+        Place::Apex if kind == kind::SOA => Finding::Authority,
+        Place::Apex if kind == kind::ANY => Finding::Any,
         Place::Apex => Finding::NoData,
         Place::Inside(None) => Finding::NoName,
         Place::Inside(Some(name)) => match view.table.lookup(&name) {
@@ -179,35 +171,30 @@ fn find(query: &Query, view: &View<'_>, is_elsewhere: impl Fn(IpAddr) -> bool) -
             kind,
             vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
         ),
-        Place::Reverse(names) if kind == RecordType::PTR => Finding::Names(names),
-        Place::Reverse(_) if kind == RecordType::ANY => Finding::Any,
+        Place::Reverse(names) if kind == kind::PTR => Finding::Names(names),
+        Place::Reverse(_) if kind == kind::ANY => Finding::Any,
         Place::Reverse(_) => Finding::NoData,
     })
 }
 
-fn place(asked: &rr::Name, kind: RecordType, view: &View<'_>) -> Option<Place> {
-    let ours = view.domain.holds(asked);
-    let labels = asked.iter().len();
-    if ours && labels == view.domain.wire().iter().len() {
+fn place(asked: Labels<'_>, kind: u16, view: &View<'_>) -> Option<Place> {
+    let domain = view.domain.wire();
+    if asked.is(domain) {
         return Some(Place::Apex);
     }
-    let top = asked.iter().next_back();
-    if !ours && top.is_some_and(|top| top.eq_ignore_ascii_case(b"localhost")) {
+    let ours = asked.is_within(domain);
+    if !ours && asked.is_within(LOCALHOST) {
         return Some(Place::Localhost);
     }
-    let is_address = matches!(kind, RecordType::A | RecordType::AAAA | RecordType::ANY);
-    if ours || labels == 1 && is_address {
+    let is_address = matches!(kind, kind::A | kind::AAAA | kind::ANY);
+    if ours || asked.iter().count() == 1 && is_address {
         return Some(Place::Inside(name_asked(asked, view.domain)));
     }
-    let net = asked
-        .parse_arpa_name()
-        .ok()
-        .filter(|net| net.prefix_len() == net.max_prefix_len())?;
-    let names = view.table.reverse(net.addr());
+    let names = view.table.reverse(asked.reversed_address()?);
     (!names.is_empty()).then_some(Place::Reverse(names))
 }
 
-fn name_asked(asked: &rr::Name, domain: &Domain) -> Option<Name> {
+fn name_asked(asked: Labels<'_>, domain: &Domain) -> Option<Name> {
     let mut labels = asked.iter().map(|label| {
         std::str::from_utf8(label)
             .ok()
@@ -227,11 +214,11 @@ fn nearest(found: Vec<IpAddr>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Vec<IpA
 }
 
 /// The records of one type for a name with these addresses.
-fn of_type(kind: RecordType, mut found: Vec<IpAddr>) -> Finding {
-    if kind == RecordType::ANY {
+fn of_type(kind: u16, mut found: Vec<IpAddr>) -> Finding {
+    if kind == kind::ANY {
         return Finding::Any;
     }
-    found.retain(|addr| address(*addr).record_type() == kind);
+    found.retain(|addr| Data::Address(*addr).kind() == kind);
     if found.is_empty() {
         Finding::NoData
     } else {
@@ -240,163 +227,62 @@ fn of_type(kind: RecordType, mut found: Vec<IpAddr>) -> Finding {
 }
 
 fn reply(
-    query: &Query,
+    query: &Query<'_>,
     finding: Finding,
     view: &View<'_>,
     limit: u16,
     rng: &mut impl Rng,
-) -> (Message, Verdict) {
-    let code = match &finding {
-        Finding::Refused(code) => *code,
-        Finding::NoName => ResponseCode::NXDomain,
-        Finding::Addresses(_)
-        | Finding::Names(_)
-        | Finding::Authority
-        | Finding::Any
-        | Finding::NoData => ResponseCode::NoError,
+) -> Answer {
+    let (code, verdict) = match &finding {
+        Finding::Addresses(_) | Finding::Names(_) | Finding::Authority | Finding::Any => {
+            (Code::NoError, Verdict::Found)
+        }
+        Finding::NoData => (Code::NoError, Verdict::NoData),
+        Finding::NoName => (Code::NxDomain, Verdict::NoName),
+        Finding::Refused(code) => (*code, Verdict::Refused),
     };
-    let mut message = response(query, code);
-    message.metadata.authoritative = !matches!(finding, Finding::Refused(_));
-    let asked = query.question.name();
-    let record = |data| rr::Record::from_rdata(asked.clone(), view.ttl, data);
-    let verdict = match finding {
+    let mut reply = Reply::new(query, code, limit);
+    if verdict != Verdict::Refused {
+        reply.set(flag::AUTHORITATIVE);
+    }
+    let (asked, domain) = (query.name, view.domain.wire());
+    let mut add = |data: Data<'_>| reply.answer(asked, view.ttl, data);
+    match finding {
         Finding::Addresses(mut found) => {
             shuffle(&mut found, rng);
-            found.truncate(most_records(limit));
-            message.add_answers(found.into_iter().map(|addr| record(address(addr))));
-            Verdict::Found
+            found.into_iter().all(|addr| add(Data::Address(addr)));
         }
-        Finding::Names(mut found) => {
-            // Keep the order stable: many clients treat the first name as the canonical one.
-            found.truncate(most_records(limit));
-            let names = found.iter().filter_map(Name::wire);
-            message.add_answers(names.map(|name| record(RData::PTR(PTR(name)))));
-            Verdict::Found
+        // Keep the order stable: many clients treat the first name as the canonical one.
+        Finding::Names(found) => {
+            found
+                .iter()
+                .all(|name| add(Data::Ptr(name.wire().labels())));
         }
         Finding::Authority => {
-            message.add_answer(authority(asked, view));
-            Verdict::Found
+            add(Data::Soa(domain));
         }
         Finding::Any => {
-            let info = HINFO::new("RFC8482".into(), String::new());
-            message.add_answer(record(RData::HINFO(info)));
-            Verdict::Found
+            add(Data::AnyPlaceholder);
         }
-        Finding::NoData => {
-            message.add_authority(authority(asked, view));
-            Verdict::NoData
+        // The SOA record tells clients how long to cache a denial (RFC 2308 §3). Its zone must contain the name.
+        Finding::NoData | Finding::NoName => {
+            let zone = match asked.is_within(domain) {
+                true => domain,
+                false => asked.parent(),
+            };
+            reply.authority(zone, view.ttl, Data::Soa(domain));
         }
-        Finding::NoName => {
-            message.add_authority(authority(asked, view));
-            Verdict::NoName
-        }
-        Finding::Refused(_) => Verdict::Refused,
-    };
-    (message, verdict)
-}
-
-fn address(addr: IpAddr) -> RData {
-    match addr {
-        IpAddr::V4(addr) => RData::A(addr.into()),
-        IpAddr::V6(addr) => RData::AAAA(addr.into()),
+        Finding::Refused(_) => {}
     }
+    let bytes = reply.finish();
+    Answer::Reply { bytes, verdict }
 }
 
-/// How many records are worth building. This many cannot fit after the header, so the reply is still marked as
-/// truncated if any are dropped here.
-fn most_records(limit: u16) -> usize {
-    usize::from(limit) / SMALLEST_RECORD
-}
-
-/// The SOA record for a negative answer, which tells clients how long to cache it (RFC 2308 §3). Its zone must contain
-/// the name: the local domain, or else the name's parent. There are no secondary servers, so its other fields are
-/// meaningless.
-fn authority(asked: &rr::Name, view: &View<'_>) -> rr::Record {
-    let ours = view.domain.wire();
-    let zone = match view.domain.holds(asked) {
-        true => ours.clone(),
-        false => asked.base_name(),
-    };
-    let hour = 3600;
-    let data = SOA::new(ours.clone(), ours.clone(), 1, hour, hour, hour, view.ttl);
-    rr::Record::from_rdata(zone, view.ttl, RData::SOA(data))
-}
-
-/// A reply without records.
-fn response(query: &Query, code: ResponseCode) -> Message {
-    let mut message = error(&query.metadata, code);
-    message.add_query(query.question.clone());
-    if let Some(theirs) = &query.edns {
-        let mut ours = Edns::new();
-        ours.set_max_payload(MAX_UDP)
-            .set_dnssec_ok(theirs.flags().dnssec_ok);
-        message.set_edns(ours);
-    }
-    message
-}
-
-/// A reply that echoes only the query's header.
-fn error(metadata: &Metadata, code: ResponseCode) -> Message {
-    let mut message = Message::new(metadata.id, MessageType::Response, metadata.op_code);
-    message.metadata = Metadata::response_from_request(metadata);
-    message.metadata.recursion_available = true;
-    message.metadata.response_code = code;
-    message
-}
-
-fn rejection(metadata: &Metadata, code: ResponseCode) -> Answer {
-    let bytes = encoded(error(metadata, code), PLAIN_UDP);
-    bytes.map_or(Answer::Ignore, |bytes| Answer::Reply {
-        bytes,
+fn rejection(header: Header, code: Code) -> Answer {
+    Answer::Reply {
+        bytes: Reply::bare(header, code),
         verdict: Verdict::Refused,
-    })
-}
-
-/// Encodes a message with as many answers as fit; sets TC if some do not.
-fn encoded(mut message: Message, limit: u16) -> Option<Vec<u8>> {
-    if let Some(bytes) = fitting(&message, limit) {
-        return Some(bytes);
     }
-    // Names near the DNS length limit leave no room for the SOA record, and clients do not need it.
-    message.authorities.clear();
-    let all = std::mem::take(&mut message.answers);
-    message.metadata.truncation = !all.is_empty();
-    let (mut untried, mut too_many) = (0, all.len().max(1));
-    let mut best = None;
-    while untried < too_many {
-        let middle = untried + (too_many - untried) / 2;
-        message.answers = all.iter().take(middle).cloned().collect();
-        match fitting(&message, limit) {
-            Some(bytes) => {
-                best = Some(bytes);
-                untried = middle + 1;
-            }
-            None => too_many = middle,
-        }
-    }
-    best
-}
-
-/// Encodes a message; none if it exceeds `limit` bytes.
-fn fitting(message: &Message, limit: u16) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(usize::from(PLAIN_UDP));
-    let mut encoder = BinEncoder::new(&mut bytes);
-    encoder.set_max_size(limit);
-    let header = emit_message_parts(
-        &message.metadata,
-        &mut message.queries.iter(),
-        &mut message.answers.iter(),
-        &mut message.authorities.iter(),
-        &mut message.additionals.iter(),
-        message.edns.as_ref(),
-        None,
-        &mut encoder,
-    );
-    // The encoder omits records that do not fit.
-    let counts = header.ok()?.counts;
-    let written = [counts.answers, counts.authorities, counts.additionals].map(usize::from);
-    let edns = usize::from(message.edns.is_some());
-    (written == [message.answers.len(), message.authorities.len(), edns]).then_some(bytes)
 }
 
 /// Shuffles the values uniformly.
@@ -409,21 +295,15 @@ fn shuffle<T>(values: &mut [T], rng: &mut impl Rng) {
     }
 }
 
-/// The UDP size that every client accepts (RFC 1035 §2.3.4).
-const PLAIN_UDP: u16 = 512;
-/// The largest UDP reply, whatever the client accepts. It is never fragmented, since IPv6 requires an MTU of 1280 bytes
-/// on every link.
-const MAX_UDP: u16 = 1232;
 /// Networks are checked only for names with at most this many addresses. More are rare, and queries must be cheap.
 const MOST_COMPARED: usize = 256;
-/// Size in bytes of the smallest answer record: an IPv4 address with a compressed name.
-const SMALLEST_RECORD: usize = 16;
 
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
-    use hickory_proto::op::{self, OpCode};
+    use hickory_proto::op::{self, Edns, Message, MessageType, OpCode, ResponseCode};
+    use hickory_proto::rr::{self, DNSClass, RData, RecordType};
     use proptest::prelude::*;
     use rand_chacha::ChaCha20Rng;
     use rand_core::SeedableRng;

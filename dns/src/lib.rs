@@ -11,8 +11,10 @@
 
 mod answer;
 mod fixed;
+mod labels;
 mod name;
 mod query;
+mod reply;
 mod shards;
 mod table;
 

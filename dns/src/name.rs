@@ -7,14 +7,15 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use hickory_proto::rr;
 use thiserror::Error;
+
+use crate::labels::{Labels, LabelsBuf, MAX_LABEL, MAX_NAME};
 
 /// The domain of all container names, such as `weft.local.`; lower case, with the trailing dot.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Domain {
     text: Arc<str>,
-    wire: rr::Name,
+    wire: LabelsBuf,
 }
 
 impl Domain {
@@ -24,13 +25,8 @@ impl Domain {
     }
 
     /// In DNS wire format.
-    pub(crate) fn wire(&self) -> &rr::Name {
-        &self.wire
-    }
-
-    /// Whether `name`, in whatever case, is the domain or inside it.
-    pub(crate) fn holds(&self, name: &rr::Name) -> bool {
-        self.wire.zone_of(name)
+    pub(crate) fn wire(&self) -> Labels<'_> {
+        self.wire.labels()
     }
 }
 
@@ -65,11 +61,9 @@ impl FromStr for Domain {
         };
         let full = format!("{}.", undotted(text));
         check(&full).map_err(wrong)?;
-        let labels = full.split_terminator('.').map(str::as_bytes);
-        let wire = rr::Name::from_labels(labels).map_err(|_| wrong(Flaw::NameTooLong))?;
         Ok(Self {
+            wire: LabelsBuf::from_checked(&full),
             text: full.into(),
-            wire,
         })
     }
 }
@@ -121,9 +115,9 @@ impl Name {
         &self.text
     }
 
-    /// In DNS wire format; never none, since the text was validated.
-    pub(crate) fn wire(&self) -> Option<rr::Name> {
-        rr::Name::from_labels(self.text.split_terminator('.').map(str::as_bytes)).ok()
+    /// In DNS wire format.
+    pub(crate) fn wire(&self) -> LabelsBuf {
+        LabelsBuf::from_checked(&self.text)
     }
 
     /// The ancestors of this name inside the domain: for `a.b.c.weft.local.` these are `b.c.weft.local.` and
@@ -243,18 +237,14 @@ fn shown(text: &str) -> String {
     text.chars().take(MAX_TEXT).collect()
 }
 
-/// Maximum length of a label (RFC 1035 §2.3.4).
-const MAX_LABEL: usize = 63;
-/// Maximum length of a name with its trailing dot. That is 255 bytes on the wire, where each label has a length byte
-/// instead of a dot, and a zero byte ends the name (RFC 1035 §2.3.4).
-const MAX_TEXT: usize = 254;
+/// Maximum length of a name with its trailing dot. On the wire each label has a length byte instead of a dot, and a zero
+/// byte ends the name.
+const MAX_TEXT: usize = MAX_NAME - 1;
 /// Maximum number of labels before the domain; a service in a cluster's namespace has three.
 const MAX_DEPTH: usize = 8;
 
 #[cfg(test)]
 mod tests {
-    use hickory_proto::serialize::binary::BinEncodable;
-
     use super::*;
 
     fn weft() -> Domain {
@@ -320,7 +310,7 @@ mod tests {
     fn the_longest_name_fits_a_dns_message_and_one_more_character_does_not() {
         let domain: Domain = format!("{0}.{0}.{0}", "d".repeat(63)).parse().unwrap();
         let longest = Name::new(&"n".repeat(61), &domain).unwrap();
-        assert_eq!(longest.wire().unwrap().to_bytes().unwrap().len(), 255);
+        assert_eq!(longest.wire().labels().as_bytes().len(), 255);
         assert!(Name::new(&"n".repeat(62), &domain).is_err());
     }
 

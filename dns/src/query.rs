@@ -10,19 +10,35 @@
 //! After the question, only the OPT pseudo-record matters to this server. Other records are skipped without parsing, so
 //! their content cannot cause errors. Each byte is read once, and the work is linear in the message length.
 
-use hickory_proto::op::{self, Edns, Header, MessageType, Metadata, OpCode};
-use hickory_proto::rr::RecordType;
-use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, DecodeError};
+use crate::labels::Labels;
 
 /// A query that can be answered.
 #[derive(Debug)]
-pub(crate) struct Query {
-    /// Its id and flags.
-    pub(crate) metadata: Metadata,
-    /// The question, in the client's spelling.
-    pub(crate) question: op::Query,
-    /// The client's EDNS parameters, if any.
+pub(crate) struct Query<'a> {
+    pub(crate) header: Header,
+    /// The name asked for, in the client's spelling.
+    pub(crate) name: Labels<'a>,
+    /// The type of record asked for, see [`kind`].
+    pub(crate) kind: u16,
+    pub(crate) class: u16,
     pub(crate) edns: Option<Edns>,
+}
+
+/// What a reply echoes of the query's header.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Header {
+    pub(crate) id: u16,
+    /// See [`flag`].
+    pub(crate) flags: u16,
+}
+
+/// The client's EDNS parameters (RFC 6891 §6.1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Edns {
+    pub(crate) version: u8,
+    /// The largest UDP reply it takes, in bytes.
+    pub(crate) max_payload: u16,
+    pub(crate) dnssec_ok: bool,
 }
 
 /// Why a message is not an answerable query.
@@ -31,83 +47,131 @@ pub(crate) enum QueryError {
     /// Shorter than a header, or a response: replying could start an endless loop.
     NotAQuery,
     /// An opcode other than a standard query.
-    Operation(Metadata),
+    Operation(Header),
     /// The header is complete, but is not followed by one question and complete records.
-    Malformed(Metadata),
+    Malformed(Header),
 }
 
-impl Query {
+impl<'a> Query<'a> {
     /// Parses a query. Bytes after the last record are ignored.
-    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, QueryError> {
-        let mut decoder = BinDecoder::new(bytes);
-        let Header { metadata, counts } =
-            Header::read(&mut decoder).map_err(|_| QueryError::NotAQuery)?;
-        if metadata.message_type == MessageType::Response {
+    pub(crate) fn parse(mut bytes: &'a [u8]) -> Result<Self, QueryError> {
+        let [id, flags, questions, records @ ..] =
+            words::<6>(&mut bytes).ok_or(QueryError::NotAQuery)?;
+        let header = Header { id, flags };
+        if flags & flag::RESPONSE != 0 {
             return Err(QueryError::NotAQuery);
         }
-        if metadata.op_code != OpCode::Query {
-            return Err(QueryError::Operation(metadata));
+        if flags & flag::OPCODE != 0 {
+            return Err(QueryError::Operation(header));
         }
-        if counts.queries != 1 {
-            return Err(QueryError::Malformed(metadata));
+        if questions != 1 {
+            return Err(QueryError::Malformed(header));
         }
-        let malformed = |_: DecodeError| QueryError::Malformed(metadata);
-        let question = op::Query::read(&mut decoder).map_err(malformed)?;
-        let records = [counts.answers, counts.authorities, counts.additionals];
+        let records = records.into_iter().map(u32::from).sum();
+        Self::body(header, records, bytes).ok_or(QueryError::Malformed(header))
+    }
+
+    /// The size of the largest reply to send in one datagram.
+    pub(crate) fn udp_limit(&self) -> u16 {
+        let offered = self.edns.map_or(PLAIN_UDP, |edns| edns.max_payload);
+        offered.clamp(PLAIN_UDP, MAX_UDP)
+    }
+
+    fn body(header: Header, records: u32, bytes: &'a [u8]) -> Option<Self> {
+        // The question has the first name of a message, so there is none that it could point to.
+        let (name, mut rest) = Labels::split(bytes)?;
+        let [kind, class] = words(&mut rest)?;
         let mut edns = None;
-        for _ in 0..records.into_iter().map(u32::from).sum() {
-            let Some(found) = record(&mut decoder).map_err(malformed)? else {
-                continue;
+        for _ in 0..records {
+            step_over_name(&mut rest)?;
+            let [kind, class, ttl_high, ttl_low, length] = words(&mut rest)?;
+            rest = rest.get(usize::from(length)..)?;
+            let as_opt = Edns {
+                version: ttl_high.to_be_bytes()[1],
+                max_payload: class,
+                dnssec_ok: ttl_low & DNSSEC_OK != 0,
             };
-            if edns.replace(found).is_some() {
-                return Err(QueryError::Malformed(metadata));
+            if kind == kind::OPT && edns.replace(as_opt).is_some() {
+                return None;
             }
         }
-        Ok(Self {
-            metadata,
-            question,
+        Some(Self {
+            header,
+            name,
+            kind,
+            class,
             edns,
         })
     }
 }
 
-/// Skips one record; returns its content if it is the OPT pseudo-record (RFC 6891 §6.1).
-fn record(decoder: &mut BinDecoder<'_>) -> Result<Option<Edns>, DecodeError> {
-    step_over_name(decoder)?;
-    // Each of these values may be anything; the length is checked when the bytes are taken.
-    let kind = decoder.read_u16()?.unverified();
-    let class = decoder.read_u16()?.unverified();
-    let [_, version, flags, _] = decoder.read_u32()?.unverified().to_be_bytes();
-    let length = decoder.read_u16()?.unverified();
-    decoder.read_slice(usize::from(length))?;
-    if RecordType::from(kind) != RecordType::OPT {
-        return Ok(None);
+/// Takes 16-bit words off the front of `bytes`.
+fn words<const N: usize>(bytes: &mut &[u8]) -> Option<[u16; N]> {
+    let mut words = [0; N];
+    for word in &mut words {
+        let (first, rest) = bytes.split_first_chunk()?;
+        (*word, *bytes) = (u16::from_be_bytes(*first), rest);
     }
-    let mut edns = Edns::new();
-    edns.set_version(version)
-        .set_max_payload(class)
-        .set_dnssec_ok(flags & DNSSEC_OK != 0);
-    Ok(Some(edns))
+    Some(words)
 }
 
 /// A name ends with an empty label or at the first pointer. Pointers are not followed: the target may be long, and a
 /// thousand records may point to it.
-fn step_over_name(decoder: &mut BinDecoder<'_>) -> Result<(), DecodeError> {
+fn step_over_name(bytes: &mut &[u8]) -> Option<()> {
     loop {
-        let label = decoder.read_u8()?.unverified();
-        match label & LABEL_KIND {
-            0 if label == 0 => return Ok(()),
-            0 => decoder.read_slice(usize::from(label))?,
-            LABEL_KIND => return decoder.read_u8().map(|_| ()),
-            _ => return Err(DecodeError::UnrecognizedLabelCode(label)),
+        let (&first, rest) = bytes.split_first()?;
+        let (length, is_last) = match first & POINTER {
+            0 => (usize::from(first), first == 0),
+            POINTER => (1, true),
+            _ => return None,
         };
+        *bytes = rest.get(length..)?;
+        if is_last {
+            return Some(());
+        }
     }
 }
 
+/// The bits of the header's second word (RFC 1035 §4.1.1, RFC 4035 §3.2.2).
+pub(crate) mod flag {
+    pub(crate) const RESPONSE: u16 = 0x8000;
+    pub(crate) const OPCODE: u16 = 0x7800;
+    pub(crate) const AUTHORITATIVE: u16 = 0x0400;
+    pub(crate) const TRUNCATED: u16 = 0x0200;
+    pub(crate) const RECURSION_DESIRED: u16 = 0x0100;
+    pub(crate) const RECURSION_AVAILABLE: u16 = 0x0080;
+    pub(crate) const CHECKING_DISABLED: u16 = 0x0010;
+    pub(crate) const RCODE: u16 = 0x000f;
+}
+
+/// Record types, as IANA numbers them.
+pub(crate) mod kind {
+    pub(crate) const A: u16 = 1;
+    pub(crate) const SOA: u16 = 6;
+    pub(crate) const PTR: u16 = 12;
+    pub(crate) const HINFO: u16 = 13;
+    pub(crate) const AAAA: u16 = 28;
+    pub(crate) const OPT: u16 = 41;
+    pub(crate) const IXFR: u16 = 251;
+    pub(crate) const AXFR: u16 = 252;
+    pub(crate) const ANY: u16 = 255;
+}
+
+/// Record classes, as IANA numbers them.
+pub(crate) mod class {
+    pub(crate) const IN: u16 = 1;
+    pub(crate) const ANY: u16 = 255;
+}
+
 /// The type bits of a label's first byte: both clear for text, both set for a pointer (RFC 1035 §4.1.4).
-const LABEL_KIND: u8 = 0xc0;
-/// The only EDNS flag, in the third byte of the TTL field (RFC 3225 §3).
-const DNSSEC_OK: u8 = 0x80;
+pub(crate) const POINTER: u8 = 0xc0;
+/// The only EDNS flag, in the lower half of the TTL field (RFC 3225 §3).
+pub(crate) const DNSSEC_OK: u16 = 0x8000;
+/// The UDP size that every client accepts (RFC 1035 §2.3.4).
+pub(crate) const PLAIN_UDP: u16 = 512;
+/// The largest UDP reply, whatever the client accepts. It is never fragmented, since IPv6 requires an MTU of 1280 bytes
+/// on every link.
+pub(crate) const MAX_UDP: u16 = 1232;
 
 #[cfg(test)]
 mod tests {
@@ -124,11 +188,11 @@ mod tests {
     #[test]
     fn a_query_is_read_with_its_edns() {
         let query = Query::parse(QUERY).unwrap();
-        assert_eq!(query.metadata.id, 1);
-        assert_eq!(query.question.name().to_string(), "a.");
+        assert_eq!(query.header.id, 1);
+        assert_eq!(query.name.as_bytes(), b"\x01a\0");
         let edns = query.edns.unwrap();
         assert_eq!(
-            (edns.version(), edns.max_payload(), edns.flags().dnssec_ok),
+            (edns.version, edns.max_payload, edns.dnssec_ok),
             (0, 1232, true)
         );
     }
@@ -138,7 +202,7 @@ mod tests {
         for len in 0..QUERY.len() {
             match Query::parse(&QUERY[..len]) {
                 Err(QueryError::NotAQuery) => assert!(len < 12),
-                Err(QueryError::Malformed(metadata)) => assert!(len >= 12 && metadata.id == 1),
+                Err(QueryError::Malformed(header)) => assert!(len >= 12 && header.id == 1),
                 other => panic!("{len} bytes: {other:?}"),
             }
         }
@@ -158,15 +222,12 @@ mod tests {
     fn other_records_are_stepped_over() {
         let mut with = [QUERY, &[0, 0, 250, 0, 255, 0, 0, 0, 0, 0, 3, 1, 2, 3]].concat();
         with[11] = 2;
-        assert_eq!(
-            Query::parse(&with).unwrap().edns.unwrap().max_payload(),
-            1232
-        );
+        assert_eq!(Query::parse(&with).unwrap().edns.unwrap().max_payload, 1232);
     }
 
     #[test]
     fn responses_and_other_operations_are_told_apart() {
-        let with = |flags: u8| Query::parse(&[&[0, 1, flags], &QUERY[3..]].concat());
+        let with = |flags: u8| Query::parse(&[&[0, 1, flags], &QUERY[3..]].concat()).map(drop);
         assert!(matches!(with(0x80), Err(QueryError::NotAQuery)));
         assert!(
             matches!(with(0x28), Err(QueryError::Operation(_))),
@@ -203,7 +264,7 @@ mod tests {
         message.extend(named.repeat(records));
         message[10..12].copy_from_slice(&(1 + records as u16).to_be_bytes());
         let query = Query::parse(&message).unwrap();
-        assert_eq!(query.question.name().to_string(), "a.");
+        assert_eq!(query.name.as_bytes(), b"\x01a\0");
         let loops = [&QUERY[..19], &pointer(19), &[0; 10]].concat();
         assert!(Query::parse(&loops).is_ok(), "one to itself");
     }

@@ -52,8 +52,6 @@ const FLOORS: &[(&str, u8, &[&str])] = &[
         1,
         &[
             "weft-wire",
-            "hickory-proto",
-            "idna_adapter",
             "rand_core",
             "thiserror",
         ],
