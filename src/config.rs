@@ -6,7 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use thiserror::Error;
 use weft_api::Cidr as ApiCidr;
@@ -19,6 +19,7 @@ use weft_dns::Domain;
 use weft_gossip::{DefaultRange, PeerInfo};
 use weft_ipam::{Cidr, Init, MAX_POOLS};
 use weft_kubernetes::{Account, AccountError};
+use weft_resolver::DnsConfig;
 use weft_router::session::by_speed;
 use weft_router::{Identity, ParseTargetError, Psk, Target};
 use weft_wire::control::Suite;
@@ -88,23 +89,6 @@ pub(crate) struct IpamConfig {
     pub(crate) init: Init,
     /// Whether another system gives out addresses of the pools, too.
     pub(crate) shared: bool,
-}
-
-/// DNS settings.
-#[derive(Debug, Clone)]
-pub(crate) struct DnsConfig {
-    pub(crate) domain: Domain,
-    /// The address containers ask, on every host's bridge.
-    pub(crate) address: Ipv4Addr,
-    pub(crate) listen: Vec<SocketAddr>,
-    /// Addresses that the host has.
-    pub(crate) also_listen: Vec<SocketAddr>,
-    /// How long clients may keep an answer, in seconds.
-    pub(crate) ttl: u32,
-    /// The file that lists the upstream servers.
-    pub(crate) resolv_conf: PathBuf,
-    /// How long each of them has to reply.
-    pub(crate) fallback_timeout: Duration,
 }
 
 /// Settings local to this host.

@@ -10,7 +10,6 @@
 //! | `survey` | the answers of other hosts, waited for |
 //! | `streams` | TCP under the control connections |
 //! | `host` | bridge, TAP, addresses |
-//! | `resolver` | DNS sockets |
 //! | `http` | the API's server side |
 //! | `runtime_files`, `socket` | the control socket, and whose a socket is |
 //! | `docker_sockets` | whether Docker finds weft |
@@ -44,7 +43,6 @@ mod node;
 pub mod plugin;
 pub mod program;
 pub mod proxy;
-mod resolver;
 mod run;
 mod runtime_files;
 mod service_backends;

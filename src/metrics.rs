@@ -16,8 +16,8 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
 use weft_api::Report;
 use weft_api::report::{ConnectionState, Known, Overlay, Owner, Reach};
+use weft_resolver::Outcome;
 
-use crate::resolver::Outcome;
 use weft_dataplane::Counters;
 
 /// How often frames to some peer changed their datapath.

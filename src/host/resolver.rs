@@ -8,10 +8,10 @@ use tracing::info;
 use weft_api::Cidr;
 use weft_net::bridge::note_of;
 use weft_net::resolver_address::{self, station};
+use weft_resolver::Reach;
 use weft_wire::MacAddr;
 
 use super::Host;
-use crate::resolver::Reach;
 
 impl Host {
     /// Reserves the address for the resolver by removing it from the bridges, where earlier versions put it. The

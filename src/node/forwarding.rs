@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_ipam::Allocator;
+use weft_resolver::AddressNetworks;
 use weft_router::macs::bindings::BindingView;
 use weft_wire::PeerName;
 
 use super::Node;
-use crate::resolver::AddressNetworks;
 use weft_dataplane::{ByPeer, Forwarding, PeerRoute};
 
 impl Node {

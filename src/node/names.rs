@@ -8,11 +8,11 @@ use arc_swap::ArcSwap;
 use tracing::warn;
 use weft_api::types as api;
 use weft_dns::{Domain, Filter, Name, NameTable};
+use weft_resolver::Resolver;
 
 use super::Node;
 use crate::convert;
 use crate::event::Failure;
-use crate::resolver::Resolver;
 
 /// The resolver, and the copy of the name table that it reads.
 pub(crate) struct Names {
@@ -75,15 +75,15 @@ impl Node {
     pub(super) fn add_name(&mut self, body: &api::AddName) -> Result<(), Failure> {
         let name = self.name(&body.name);
         // Log it here: the runtime's hook lets the container start anyway, and then nobody sees the hook's output.
-        if let Err(failure) = &name
-            && is_news(&mut self.refused_names, &body.name)
-        {
-            let container = body.container.short();
-            warn!(
-                container,
-                why = failure.error,
-                "cannot register one of a container's names"
-            );
+        if let Err(failure) = &name {
+            if is_news(&mut self.refused_names, &body.name) {
+                let container = body.container.short();
+                warn!(
+                    container,
+                    why = failure.error,
+                    "cannot register one of a container's names"
+                );
+            }
         }
         let (name, container) = (name?, body.container.as_str());
         let added = self

@@ -11,6 +11,7 @@ use weft_api::{Cidr, ContainerId, Report};
 use weft_cli::greeting::OPEN;
 use weft_ipam::Allocator;
 use weft_peer::Duplicate;
+use weft_resolver::Resolver;
 use weft_router::TargetState;
 use weft_router::macs::table::{Kind, MacEntry};
 use weft_wire::{NetworkKey, PeerName};
@@ -18,7 +19,6 @@ use weft_wire::{NetworkKey, PeerName};
 use super::{Node, default_ranges};
 use crate::convert::{self, Reasons};
 use crate::metrics::{self, Counts};
-use crate::resolver::Resolver;
 
 pub(super) const ALONE: &str =
     "no peer is connected: containers of this host reach only each other";

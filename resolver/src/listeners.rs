@@ -28,13 +28,13 @@ use super::service::{Origin, Service, Sockets};
 
 /// The clients that must be able to reach the resolver.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Reach {
+pub struct Reach {
     /// Each bridge of ours, and the network it is of.
-    pub(crate) bridges: BTreeMap<String, Arc<NetworkKey>>,
+    pub bridges: BTreeMap<String, Arc<NetworkKey>>,
     /// The resolver's MAC there.
-    pub(crate) mac: MacAddr,
+    pub mac: MacAddr,
     /// The IPv4 address pools, each by an address and the length of its prefix.
-    pub(crate) pools: Vec<(IpAddr, u8)>,
+    pub pools: Vec<(IpAddr, u8)>,
 }
 
 /// The desired state, numbered to distinguish it from earlier plans.
@@ -170,13 +170,13 @@ impl Places {
     async fn look(&mut self, reach: &Reach) -> Vec<String> {
         let means = &self.means;
         let mut trouble = Vec::new();
-        if let Way::Stations(_) = self.way
-            && means.host_has_address().await.unwrap_or(false)
-        {
-            // As when a host gets its address after weft has started.
-            match means.listen_as_host() {
-                Ok(way) => self.way = way,
-                Err(error) => trouble.push(error.to_string()),
+        if let Way::Stations(_) = self.way {
+            if means.host_has_address().await.unwrap_or(false) {
+                // As when a host gets its address after weft has started.
+                match means.listen_as_host() {
+                    Ok(way) => self.way = way,
+                    Err(error) => trouble.push(error.to_string()),
+                }
             }
         }
         trouble.extend(match &mut self.way {

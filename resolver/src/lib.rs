@@ -6,18 +6,21 @@
 //!
 //! The resolver has its own thread, so a flood of queries does not delay the node, and the node does not delay queries.
 //!
-//! [`listeners`] decides where to listen, [`service`] serves queries, [`upstream`] queries the upstream servers,
-//! [`quota`] enforces the limits, and [`address_networks`] picks the addresses that a client can reach.
+//! `listeners` decides where to listen, `service` serves queries, `upstream` queries the upstream servers,
+//! `quota` enforces the limits, and `address_networks` picks the addresses that a client can reach.
+#![forbid(unsafe_code)]
 
 mod address_networks;
 mod listeners;
 mod outcome;
 mod quota;
 mod service;
+mod tcp;
 mod upstream;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -26,20 +29,38 @@ use arc_swap::ArcSwap;
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use weft_dns::NameTable;
+use weft_dns::{Domain, NameTable};
 use weft_net::NetlinkError;
 use weft_net::executor;
 
-pub(crate) use self::address_networks::AddressNetworks;
-use self::listeners::{Found, Places};
-pub(crate) use self::listeners::{Plan, Reach};
-pub(crate) use self::outcome::Outcome;
-use self::service::{MAX_MESSAGE, Service, read_message, write_message};
-use crate::config::DnsConfig;
+pub use self::address_networks::AddressNetworks;
+pub use self::listeners::Reach;
+use self::listeners::{Found, Places, Plan};
+pub use self::outcome::Outcome;
+use self::service::Service;
+
+/// DNS settings.
+#[derive(Debug, Clone)]
+pub struct DnsConfig {
+    /// The domain of container names.
+    pub domain: Domain,
+    /// The address containers ask, on every host's bridge.
+    pub address: Ipv4Addr,
+    /// That address with its port.
+    pub listen: Vec<SocketAddr>,
+    /// Addresses that the host has.
+    pub also_listen: Vec<SocketAddr>,
+    /// How long clients may keep an answer, in seconds.
+    pub ttl: u32,
+    /// The file that lists the upstream servers.
+    pub resolv_conf: PathBuf,
+    /// How long each of them has to reply.
+    pub fallback_timeout: Duration,
+}
 
 /// The running service; it ends when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Resolver {
+pub struct Resolver {
     service: Arc<Service>,
     plan: watch::Sender<Plan>,
     found: watch::Receiver<Found>,
@@ -48,10 +69,7 @@ pub(crate) struct Resolver {
 impl Resolver {
     /// Starts the resolver, which answers from what `table` holds at each query. Containers reach it once it
     /// knows where they are ([`Resolver::set_reach`]).
-    pub(crate) fn start(
-        config: DnsConfig,
-        table: Arc<ArcSwap<NameTable>>,
-    ) -> Result<Self, StartError> {
+    pub fn start(config: DnsConfig, table: Arc<ArcSwap<NameTable>>) -> Result<Self, StartError> {
         let (listen, also_listen) = (config.listen.clone(), config.also_listen.clone());
         let service = Arc::new(Service::new(config, table)?);
         let (plan, plans) = watch::channel(Plan::default());
@@ -85,7 +103,7 @@ impl Resolver {
     }
 
     /// Sets the bridges from which the resolver is reachable. Takes effect asynchronously; failures are retried.
-    pub(crate) fn set_reach(&self, reach: Reach) {
+    pub fn set_reach(&self, reach: Reach) {
         self.plan.send_if_modified(|plan| {
             let changed = plan.reach != reach;
             if changed {
@@ -97,13 +115,13 @@ impl Resolver {
     }
 
     /// Whether the resolver has processed the latest plan, or has ended.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         let number = self.plan.borrow().number;
         self.found.has_changed().is_err() || self.found.borrow().number >= number
     }
 
     /// Waits briefly until the latest plan has been applied or attempted.
-    pub(crate) async fn reached(&self) {
+    pub async fn reached(&self) {
         let number = self.plan.borrow().number;
         let mut found = self.found.clone();
         let done = found.wait_for(|found| found.number >= number);
@@ -112,7 +130,7 @@ impl Resolver {
     }
 
     /// Stops the service and waits briefly for it to shut down.
-    pub(crate) async fn end(self) {
+    pub async fn end(self) {
         let Self {
             plan, mut found, ..
         } = self;
@@ -122,14 +140,14 @@ impl Resolver {
     }
 
     /// Updates the data used to answer with addresses in the client's network.
-    pub(crate) fn set_address_networks(&self, address_networks: AddressNetworks) {
+    pub fn set_address_networks(&self, address_networks: AddressNetworks) {
         self.service
             .address_networks
             .store(Arc::new(address_networks));
     }
 
     /// Which clients currently cannot reach the resolver, and why.
-    pub(crate) fn trouble(&self) -> Vec<String> {
+    pub fn trouble(&self) -> Vec<String> {
         if self.found.has_changed().is_err() {
             return vec!["the resolver has ended: start weft again".to_owned()];
         }
@@ -137,12 +155,12 @@ impl Resolver {
     }
 
     /// The upstream servers, in the order they are queried.
-    pub(crate) fn upstream(&self) -> Vec<SocketAddr> {
+    pub fn upstream(&self) -> Vec<SocketAddr> {
         self.service.upstream.servers().to_vec()
     }
 
     /// How many queries ended in each way since the start.
-    pub(crate) fn counters(&self) -> impl Iterator<Item = (Outcome, u64)> {
+    pub fn counters(&self) -> impl Iterator<Item = (Outcome, u64)> {
         let count = |outcome| (outcome, self.service.counters.count(outcome));
         Outcome::ALL.into_iter().map(count)
     }
@@ -150,7 +168,7 @@ impl Resolver {
 
 /// Why the resolver does not run.
 #[derive(Debug, Error)]
-pub(crate) enum StartError {
+pub enum StartError {
     /// An address that cannot be listened on.
     #[error(
         "DNS cannot listen on {address} ({transport}): {}, or start without names (--no-dns)",

@@ -7,7 +7,7 @@ use weft_dns::Verdict;
 weft_wire::labelled! {
     /// How a query ended; the metric's label.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) enum Outcome {
+    pub enum Outcome {
         /// Answered from the name table.
         Found = "found",
         /// A name of ours without a record of that type.

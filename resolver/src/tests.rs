@@ -14,6 +14,7 @@ use weft_dns::Name;
 use weft_wire::PeerName;
 
 use super::service::{MAX_CONNECTIONS, MAX_DATAGRAM, MAX_FLIGHTS, SHARES, Sockets};
+use super::tcp::{MAX_MESSAGE, read_message, write_message};
 use super::*;
 
 #[tokio::test]

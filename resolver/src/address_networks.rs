@@ -9,14 +9,14 @@ use weft_wire::{Network, NetworkKey};
 
 /// The networks of registered addresses. The resolver has the names of all networks, but a client reaches only its own.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct AddressNetworks {
+pub struct AddressNetworks {
     bindings: BindingView,
     networks: BTreeMap<NetworkKey, Network>,
 }
 
 impl AddressNetworks {
     /// Where addresses are at present.
-    pub(crate) fn new(bindings: BindingView, networks: &Networks) -> Self {
+    pub fn new(bindings: BindingView, networks: &Networks) -> Self {
         let keys = std::iter::once(&NetworkKey::Default).chain(networks.keys());
         let numbered = keys.filter_map(|key| Some((key.clone(), networks.number(key)?)));
         Self {

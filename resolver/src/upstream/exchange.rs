@@ -8,7 +8,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 use weft_dns::Transport;
 
-use crate::resolver::{MAX_MESSAGE, read_message, write_message};
+use crate::tcp::{MAX_MESSAGE, read_message, write_message};
 
 /// Asks a server over the same transport as the client asked us.
 pub(super) async fn exchange(

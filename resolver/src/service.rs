@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use socket2::{Socket, Type};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::io::BufReader;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -18,12 +18,12 @@ use tracing::debug;
 use weft_dns::{Answer, Domain, NameTable, Transport, View, answer, failure};
 use weft_wire::NetworkKey;
 
-use super::StartError;
 use super::address_networks::AddressNetworks;
 use super::outcome::{Counters, Outcome};
 use super::quota::{Place, Quota};
+use super::tcp::{read_message, write_message};
 use super::upstream::Upstream;
-use crate::config::DnsConfig;
+use super::{DnsConfig, StartError};
 
 /// What all tasks share.
 pub(super) struct Service {
@@ -289,30 +289,8 @@ async fn serve_connection(
     }
 }
 
-/// Reads one message with the two bytes of length before it.
-pub(super) async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
-    let len = stream.read_u16().await?;
-    let mut message = vec![0; usize::from(len)];
-    stream.read_exact(&mut message).await?;
-    Ok(message)
-}
-
-/// Writes one message with the two bytes of length before it, all at once.
-pub(super) async fn write_message(
-    stream: &mut (impl AsyncWrite + Unpin),
-    message: &[u8],
-) -> io::Result<()> {
-    let len = u16::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidData)?;
-    stream
-        .write_all(&[&len.to_be_bytes(), message].concat())
-        .await?;
-    stream.flush().await
-}
-
 /// Where the servers are listed if the list that was named is not there.
 const USUAL_LIST: &str = "/etc/resolv.conf";
-/// The longest DNS message: its length on a connection has 16 bits.
-pub(super) const MAX_MESSAGE: usize = 65_535;
 /// The longest query over UDP. One question needs 300 bytes, and clients that have more to say do it over TCP.
 pub(super) const MAX_DATAGRAM: usize = 4096;
 /// Queries under way to upstream servers; each over UDP takes a socket.

@@ -15,11 +15,10 @@ pub(super) fn servers(text: &[u8]) -> Vec<SocketAddr> {
         if words.next() != Some("nameserver") {
             continue;
         }
-        if let Some(server) = words.next().and_then(server)
-            && !servers.contains(&server)
-            && servers.len() < MAX_SERVERS
-        {
-            servers.push(server);
+        if let Some(server) = words.next().and_then(server) {
+            if !servers.contains(&server) && servers.len() < MAX_SERVERS {
+                servers.push(server);
+            }
         }
     }
     if servers.is_empty() {
