@@ -39,8 +39,9 @@ pub(crate) use view::{Kind, View};
 
 /// How long a new pod waits for its data from the API server; the caller waits a little longer.
 const POD_TIMEOUT: Duration = Duration::from_secs(5);
-/// Changes within this time are written to the disk together.
-const SETTLE_DELAY: Duration = Duration::from_secs(1);
+/// After a write of the cache, changes gather for this many times as long as it took, but no longer than [`MAX_REST`].
+const REST_FACTOR: u32 = 10;
+const MAX_REST: Duration = Duration::from_secs(1);
 /// Updates that may wait for their turn.
 const MAX_UPDATES: usize = 256;
 
@@ -200,19 +201,19 @@ async fn follow<T: Mirrored>(client: Client, filter: String, view: Arc<watch::Se
     }
 }
 
-/// Saves the view for the next run.
+/// Saves the view for the next run, at once: a policy that is not saved is lifted by a crash while the server is down.
 async fn keep(mut view: watch::Receiver<View>, dir: PathBuf) {
     let mut kept = view.borrow().clone();
     while view.changed().await.is_ok() {
-        sleep(SETTLE_DELAY).await;
         let now = view.borrow_and_update().clone();
         if !now.is_whole() || now.is_kept_as(&kept) {
             continue;
         }
         kept = now.clone();
-        let dir = dir.clone();
+        let (dir, begin) = (dir.clone(), Instant::now());
         let saving = tokio::task::spawn_blocking(move || save(&dir, &now));
         let _ = saving.await;
+        sleep(MAX_REST.min(begin.elapsed() * REST_FACTOR)).await;
     }
 }
 

@@ -197,6 +197,10 @@ fn policies_of_the_api_server_hold_between_pods_and_outlast_it() {
         0
     );
     for host in ["host1", "host2"] {
+        eventually("the policy is on the disk", SOON, || {
+            let kept = bed.lab.ok(host, &["cat", "/var/lib/weft/kubernetes.json"]);
+            ensure(kept.contains("podSelector"), kept)
+        });
         bed.lab.crash(host);
         bed.launch(host);
     }
