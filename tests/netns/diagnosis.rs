@@ -204,7 +204,7 @@ fn who_gets_no_answer_is_shown_with_the_reason() {
     lab.ok("host1", &["sh", "-c", line]);
     let nobody = "10.32.99.99";
     lab.exec("c1", &["weft", "lab", "ping", nobody]);
-    lab.exec("c1", &["sh", "-c", "echo | timeout 2 busybox nc c2 99"]);
+    lab.exec("c1", &["timeout", "5", "bash", "-c", ": </dev/tcp/c2/99"]);
     lab.ping("c1", "c2").unwrap();
     let shown = |file: &str, all: [&str; 2]| {
         eventually(&format!("{all:?} is shown"), SOON, || {

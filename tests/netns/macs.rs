@@ -179,9 +179,17 @@ fn a_container_that_moves_is_found_at_once_and_one_that_is_gone_is_forgotten() {
     registered(&lab, "host1", &new, "host3");
     gone(&lab, "host1", old.mac);
 
-    // Nobody says that it ends: its interface is gone, which is found out.
-    lab.task("c3", &["del-link", "ethwe"]);
-    gone(&lab, "host1", new.mac);
+    // Nobody says that this one ends. A namespace that outlives its interface would get it back.
+    lab.ok("host3", &["ip", "netns", "add", "brief"]);
+    lab.ok("host3", &["weft", "attach", "10.99.0.3/24", "netns:brief"]);
+    let ask = "ip netns exec brief cat /sys/class/net/ethwe/address";
+    let brief = Container {
+        mac: lab.ok("host3", &["sh", "-c", ask]).trim().parse().unwrap(),
+        addr: "10.99.0.3".to_owned(),
+    };
+    registered(&lab, "host1", &brief, "host3");
+    lab.ok("host3", &["ip", "netns", "del", "brief"]);
+    gone(&lab, "host1", brief.mac);
 }
 
 #[test]
