@@ -10,7 +10,7 @@ use weft_service::{Balanced, Service};
 
 /// A manifest of any kind: it is passed on unchanged, and nothing in it breaks out of its place in an nftables script.
 pub(super) fn run(data: &[u8]) {
-    let Ok(text) = str::from_utf8(data) else {
+    let Ok(text) = std::str::from_utf8(data) else {
         return;
     };
     let labels = Labels::from([("role".to_owned(), "db".to_owned())]);
@@ -58,7 +58,7 @@ fn check(parts: &Parts) {
             script.matches('}').count(),
             "{script}"
         );
-        let is_closed = |line: &str| line.matches('"').count().is_multiple_of(2);
+        let is_closed = |line: &str| line.matches('"').count() % 2 == 0;
         assert!(script.lines().all(is_closed), "{script}");
     }
 }

@@ -132,10 +132,10 @@ fn in_background(
         .context("cannot start the router process")?;
     let started = Instant::now();
     while started.elapsed() < START_TIMEOUT {
-        if is_router(child.id(), &global.socket)
-            && let Some(report) = running(global)
-        {
-            return Ok(report);
+        if is_router(child.id(), &global.socket) {
+            if let Some(report) = running(global) {
+                return Ok(report);
+            }
         }
         if let Some(status) = child.try_wait()? {
             return Err(not_up(status.code(), &path, from));

@@ -119,10 +119,10 @@ async fn keep(
         if is_gone(&list) {
             done = done.and_then(|()| bridge_link::lead(&list, &state_dir));
         }
-        if let Err(error) = &done
-            && !has_failed
-        {
-            warn!(%error, "cannot restore the control socket or a file next to it");
+        if let Err(error) = &done {
+            if !has_failed {
+                warn!(%error, "cannot restore the control socket or a file next to it");
+            }
         }
         has_failed = done.is_err();
     }

@@ -231,13 +231,13 @@ impl HostVxlan {
     pub(crate) async fn unplace(&mut self, key: Key) {
         let was = self.placed.remove(&key).is_some();
         let (network, mac) = key;
-        if (self.inherited.macs.remove(&key) || was)
-            && let Some(name) = self.device_of(network)
-        {
-            if let Err(error) = fdb::fdb_del(&self.netlink, mac, name).await {
-                debug!(%mac, %error, "no bridge entry removed");
+        if self.inherited.macs.remove(&key) || was {
+            if let Some(name) = self.device_of(network) {
+                if let Err(error) = fdb::fdb_del(&self.netlink, mac, name).await {
+                    debug!(%mac, %error, "no bridge entry removed");
+                }
+                self.forget(key).await;
             }
-            self.forget(key).await;
         }
     }
 

@@ -85,7 +85,7 @@ fn report(hosts: usize) -> Value {
         let reachable = match n {
             1 => json!("us"),
             2..=20 => json!("direct"),
-            _ if n.is_multiple_of(100) => json!("unreachable"),
+            _ if n % 100 == 0 => json!("unreachable"),
             _ => json!({ "via": name(2) }),
         };
         let neighbours = (1..=hosts).filter(|other| hosts <= 20 && *other != n);

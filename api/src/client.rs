@@ -115,8 +115,9 @@ impl Client {
 
     /// Changes the log level until the router exits.
     pub async fn set_log_level(&self, level: LogLevel) -> Called<()> {
-        let request = Some(&SetLogLevel { level });
-        self.tell(Method::PUT, routes::LOG_LEVEL, request).await
+        let request = SetLogLevel { level };
+        self.tell(Method::PUT, routes::LOG_LEVEL, Some(&request))
+            .await
     }
 
     /// Changes a setting until the router is reloaded or restarted.
@@ -246,8 +247,9 @@ impl Client {
     /// Report that a container no longer has an interface.
     pub async fn unbind(&self, container: &ContainerId) -> Called<()> {
         let container = container.clone();
-        let request = Some(&Unbind { container });
-        self.tell(Method::DELETE, routes::BINDING, request).await
+        let request = Unbind { container };
+        self.tell(Method::DELETE, routes::BINDING, Some(&request))
+            .await
     }
 
     /// Give the host an address on the network.

@@ -40,23 +40,24 @@ impl Caller {
         };
         self.explain(&attached.notes);
         let others = &args.weave.add_host;
-        if (args.weave.rewrite_hosts || !others.is_empty())
-            && let Target::Docker(name) = &target
-        {
-            let addresses: Vec<_> = attached.addresses.iter().map(|cidr| cidr.addr()).collect();
-            let docker = Docker::open().await?;
-            if !hosts::rewrite(&docker, name, &addresses, others).await? {
-                let note = "its /etc/hosts is a user's mount, and is left unchanged";
-                self.output.note(note);
+        if args.weave.rewrite_hosts || !others.is_empty() {
+            if let Target::Docker(name) = &target {
+                let addresses: Vec<_> = attached.addresses.iter().map(|cidr| cidr.addr()).collect();
+                let docker = Docker::open().await?;
+                if !hosts::rewrite(&docker, name, &addresses, others).await? {
+                    let note = "its /etc/hosts is a user's mount, and is left unchanged";
+                    self.output.note(note);
+                }
             }
         }
-        if options.dns
-            && let Target::Docker(name) = &target
-            && asks_weft(&client, name).await == Some(false)
-        {
-            self.output.note(&format!(
+        if options.dns {
+            if let Target::Docker(name) = &target {
+                if asks_weft(&client, name).await == Some(false) {
+                    self.output.note(&format!(
                 "{name} does not use weft's resolver, so it does not find the network's containers by name: create it with `docker run $(weft dns-args) …`, or after `weft setup docker --dns` and a restart of dockerd"
             ));
+                }
+            }
         }
         self.addresses(attached.addresses)
     }
@@ -152,11 +153,11 @@ impl Caller {
             return error;
         }
         for spec in asked {
-            if let AddressSpec::Exact(cidr) = spec
-                && let Some(holder) = holder(&self.client, *cidr).await
-            {
-                let text = format!("{error}: {holder}");
-                return error.context(text);
+            if let AddressSpec::Exact(cidr) = spec {
+                if let Some(holder) = holder(&self.client, *cidr).await {
+                    let text = format!("{error}: {holder}");
+                    return error.context(text);
+                }
             }
         }
         error

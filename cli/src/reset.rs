@@ -6,7 +6,7 @@
 mod docker;
 mod foreign_state;
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -17,6 +17,7 @@ use weft_api::{CallError, Client};
 use weft_net::bridge::note_of;
 use weft_net::bridge_link;
 use weft_net::container_rules;
+use weft_net::files::try_lock;
 use weft_net::forward;
 use weft_net::masquerade;
 use weft_net::resolver_address::remove_dns_address;
@@ -114,15 +115,12 @@ fn lock(state_dir: &Path) -> anyhow::Result<Option<File>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         opened => opened.with_context(|| format!("cannot open {}", path.display()))?,
     };
-    match lock.try_lock() {
-        Ok(()) => Ok(Some(lock)),
-        Err(TryLockError::WouldBlock) => bail!(
+    match try_lock(&lock).with_context(|| format!("cannot lock {}", path.display()))? {
+        true => Ok(Some(lock)),
+        false => bail!(
             "a router still uses {}, on another socket: stop it first",
             state_dir.display()
         ),
-        Err(TryLockError::Error(error)) => {
-            Err(error).with_context(|| format!("cannot lock {}", path.display()))
-        }
     }
 }
 

@@ -6,6 +6,7 @@
 //!
 //! Finally the sender connects from its own network namespace, so that anything that blocks it shows up.
 
+use std::convert::identity;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -138,7 +139,7 @@ fn way_out(ns: &NetNs, own: &[IpAddr], to: IpAddr) -> Result<(), String> {
         socket.connect((to, DISCARD))?;
         socket.local_addr()
     };
-    match run_in(ns, ask).flatten() {
+    match run_in(ns, ask).and_then(identity) {
         Ok(from) if own.contains(&from.ip()) => Ok(()),
         Ok(from) => Err(format!(
             "what it sends to {to} leaves by another interface, from {}: `ip route get {to}` in the container shows which",
@@ -173,9 +174,7 @@ async fn follow(
     let answer = ms(pong.answer_us.unwrap_or_default());
     let found = format!("{} has {other} and answers in {answer}", to.target);
     trace.add(host, true, found);
-    if let Some((protocol, port)) = &to.port
-        && protocol == "tcp"
-    {
+    if let Some((_, port)) = to.port.as_ref().filter(|(protocol, _)| protocol == "tcp") {
         let (passes, found) = connect(ns, (other, *port).into());
         trace.add(host, passes, found);
     }
@@ -192,7 +191,8 @@ fn policies(trace: &mut Trace, host: &str, denied: &[DeniedBy], direction: &str)
 /// Connects from the sender's namespace.
 fn connect(ns: &NetNs, to: SocketAddr) -> (bool, String) {
     let port = to.port();
-    let connected = run_in(ns, || TcpStream::connect_timeout(&to, CONNECT_TIMEOUT)).flatten();
+    let connected =
+        run_in(ns, || TcpStream::connect_timeout(&to, CONNECT_TIMEOUT)).and_then(identity);
     let found = match &connected {
         Ok(_) => format!("TCP port {port} accepts connections"),
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {

@@ -189,11 +189,11 @@ fn clean(
         let mut values = all_cleaned(arg, raw.map(OsStr::new))?;
         let variable = arg.get_env().filter(|_| by_variable);
         let mut origin = variable.map(|name| name.to_string_lossy().into_owned());
-        if values.is_empty()
-            && let Some((texts, place)) = file.get(arg)
-        {
-            values = all_cleaned(arg, texts.iter().map(OsStr::new))?;
-            origin = Some(place);
+        if values.is_empty() {
+            if let Some((texts, place)) = file.get(arg) {
+                values = all_cleaned(arg, texts.iter().map(OsStr::new))?;
+                origin = Some(place);
+            }
         }
         let long = arg.get_long().map(|long| format!("--{long}"));
         let short = || arg.get_short().map(|short| format!("-{short}"));

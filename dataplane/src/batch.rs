@@ -212,14 +212,14 @@ impl Batch {
                 room.copy_from_slice(bytes)
             });
         }
-        if egress.activity.sending() == Sending::WithParity
-            && let Some((piece, at)) = pieces().next()
-        {
-            let (first, last_len) = (PieceHeader { receiver, piece }, split.last_len());
-            let head = ParityHeader { first, last_len }.emit();
-            self.put_piece(shared, egress, head, at.len(), |room| {
-                write_parity(sealed, room)
-            });
+        if egress.activity.sending() == Sending::WithParity {
+            if let Some((piece, at)) = pieces().next() {
+                let (first, last_len) = (PieceHeader { receiver, piece }, split.last_len());
+                let head = ParityHeader { first, last_len }.emit();
+                self.put_piece(shared, egress, head, at.len(), |room| {
+                    write_parity(sealed, room)
+                });
+            }
         }
         self.flush(shared);
     }

@@ -322,10 +322,8 @@ impl<'a> Loop<'a> {
         head: &[u8; SUPER_FRAME_LEN],
         packet: Option<&mut [u8]>,
     ) {
-        if let Some(packet) = packet
-            && let Some(room) = packet.get_mut(packet::HEADER_LEN..FRAME)
-        {
-            room.copy_from_slice(head);
+        if let Some(packet) = packet.filter(|packet| packet.len() >= FRAME) {
+            packet[packet::HEADER_LEN..FRAME].copy_from_slice(head);
             self.batch.push_packet(self.shared, egress, packet, split);
         }
     }

@@ -339,10 +339,10 @@ impl Shared {
         if let Some(place) = room.get_mut(HEADER_LEN..end) {
             place.copy_from_slice(message);
         }
-        if let Some(datagram) = room.get_mut(..end + TAG_LEN)
-            && self.seal_and_send(session, to, datagram).is_err()
-        {
-            self.counters.drop(DropReason::SendFailed, 1);
+        if let Some(datagram) = room.get_mut(..end + TAG_LEN) {
+            if self.seal_and_send(session, to, datagram).is_err() {
+                self.counters.drop(DropReason::SendFailed, 1);
+            }
         }
     }
 

@@ -243,9 +243,8 @@ impl View {
         let lost = self.peers.iter().filter(|(_, peer)| peer.lost.is_some());
         let mut lost: BTreeSet<PeerName> = lost.map(|(name, _)| *name).collect();
         let mut ends: Vec<PeerName> = ends.into_iter().collect();
-        while !lost.is_empty()
-            && let Some(name) = ends.pop()
-        {
+        while !lost.is_empty() {
+            let Some(name) = ends.pop() else { break };
             let Some(peer) = self.peers.get(&name).filter(|peer| peer.counts()) else {
                 continue;
             };
@@ -258,11 +257,11 @@ impl View {
             let beyond = peer.links.keys().copied();
             let beyond = beyond.filter(|other| lost.contains(other) && is_beyond(*other));
             ends.extend(beyond);
-            if let Some(peer) = self.peers.get_mut(&name)
-                && lost.remove(&name)
-            {
-                open.insert(name);
-                back.extend(peer.reach());
+            if let Some(peer) = self.peers.get_mut(&name) {
+                if lost.remove(&name) {
+                    open.insert(name);
+                    back.extend(peer.reach());
+                }
             }
         }
     }

@@ -287,10 +287,10 @@ impl Space {
         self.frees += 1;
         self.freed.insert(addr, self.frees);
         self.freed_order.insert(self.frees, addr);
-        if self.freed.len() > MAX_FREED
-            && let Some((_, oldest)) = self.freed_order.pop_first()
-        {
-            self.freed.remove(&oldest);
+        if self.freed.len() > MAX_FREED {
+            if let Some((_, oldest)) = self.freed_order.pop_first() {
+                self.freed.remove(&oldest);
+            }
         }
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! Invariant: nothing of a lab lives outside its processes and this directory.
 
-use std::fs::{self, File, Permissions, TryLockError};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -16,6 +16,7 @@ use std::{env, fmt, thread};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
+use weft_net::files::try_lock;
 use weft_net::sandbox;
 
 use super::layout::Layout;
@@ -186,15 +187,11 @@ impl LabDir {
         loop {
             self.make()?;
             let lock = File::open(&self.path).with_context(|| cannot("open", &self.path))?;
-            match lock.try_lock() {
-                Ok(()) => {}
-                Err(TryLockError::WouldBlock) => bail!(
+            if !try_lock(&lock).with_context(|| cannot("lock", &self.path))? {
+                bail!(
                     "another `weft lab` command is at work on lab {}: wait until it is done",
                     self.name
-                ),
-                Err(TryLockError::Error(error)) => {
-                    return Err(error).with_context(|| cannot("lock", &self.path));
-                }
+                );
             }
             // The previous holder may have removed the directory, which would make our lock useless.
             let locked = lock.metadata()?;

@@ -92,11 +92,11 @@ pub(crate) fn try_out(name: &LabName, options: &UpOptions, json: bool) -> Result
         return Ok(ExitCode::from(ALREADY_UP));
     };
     let shown = demonstrate(&rising, options, json);
-    if let Ok(matrix) = &shown
-        && !matrix.is_full()
-    {
-        complain(matrix);
-        say::progress(rising.lab.router_logs().trim_end());
+    if let Ok(matrix) = &shown {
+        if !matrix.is_full() {
+            complain(matrix);
+            say::progress(rising.lab.router_logs().trim_end());
+        }
     }
     rising.take_down()?;
     let matrix = shown?;

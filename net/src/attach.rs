@@ -249,10 +249,10 @@ impl Attempt {
         }
         self.plug_in(bridge).await?;
         let done = self.finish().await;
-        if done.is_err()
-            && let Err(error) = host.del_link(&self.spec.host_ifname).await
-        {
-            warn!(link = self.spec.host_ifname, %error, "cannot remove a partly configured interface");
+        if done.is_err() {
+            if let Err(error) = host.del_link(&self.spec.host_ifname).await {
+                warn!(link = self.spec.host_ifname, %error, "cannot remove a partly configured interface");
+            }
         }
         done
     }

@@ -53,6 +53,7 @@ pub struct UdpPath {
 }
 
 impl From<SocketAddr> for UdpPath {
+    #[inline]
     fn from(to: SocketAddr) -> Self {
         Self { to, from: None }
     }
@@ -63,20 +64,21 @@ impl From<SocketAddr> for UdpPath {
 ///
 /// If the kernel refuses the train as such (a datagram is too long for a link, a link without checksums),
 /// they are sent one by one.
+#[inline]
 pub fn send_train(socket: &UdpSocket, train: &[u8], size: usize, way: UdpPath) -> Sent {
     let count = train.len().div_ceil(size.max(1));
-    if count > 1
-        && let Ok(size) = u16::try_from(size)
-    {
-        match send_message(socket, train, Some(size), way) {
-            Ok(()) => {
-                return Sent {
-                    datagrams: count,
-                    ..Sent::default()
-                };
+    if count > 1 {
+        if let Ok(size) = u16::try_from(size) {
+            match send_message(socket, train, Some(size), way) {
+                Ok(()) => {
+                    return Sent {
+                        datagrams: count,
+                        ..Sent::default()
+                    };
+                }
+                Err(error) if no_room(&error) => return Sent::default(),
+                Err(_) => {}
             }
-            Err(error) if no_room(&error) => return Sent::default(),
-            Err(_) => {}
         }
     }
     let mut sent = Sent {
@@ -97,6 +99,7 @@ pub fn send_train(socket: &UdpSocket, train: &[u8], size: usize, way: UdpPath) -
 ///
 /// # Errors
 /// What the kernel said.
+#[inline]
 pub fn send_from(socket: &UdpSocket, datagram: &[u8], way: UdpPath) -> io::Result<()> {
     match send_message(socket, datagram, None, way) {
         // The kernel returns this error for a source address that is not local.
@@ -108,6 +111,7 @@ pub fn send_from(socket: &UdpSocket, datagram: &[u8], way: UdpPath) -> io::Resul
 }
 
 /// Sends bytes in one call, as datagrams of this `size` if there is one.
+#[inline]
 fn send_message(
     socket: &UdpSocket,
     bytes: &[u8],
@@ -170,6 +174,7 @@ struct ControlMessages {
 
 impl ControlMessages {
     /// Appends a message, if there is room for it.
+    #[inline]
     fn push<T: Copy>(&mut self, level: i32, kind: i32, value: T) {
         // SAFETY: these only do arithmetic.
         let (space, whole) = unsafe {
@@ -200,6 +205,7 @@ fn is_invalid(error: &io::Error) -> bool {
 }
 
 /// Whether the socket buffer is full; sending one by one would fail too.
+#[inline]
 fn no_room(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock || error.raw_os_error() == Some(libc::ENOBUFS)
 }

@@ -1,8 +1,11 @@
-//! Deleting and replacing files.
+//! Deleting, replacing and locking files.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 
 /// Deletes a file, if it is there.
 pub fn remove_if_present(path: &Path) -> io::Result<()> {
@@ -24,4 +27,22 @@ pub fn replace(
     // A program cannot be run while it is open for writing.
     drop(file);
     fs::rename(fresh, path)
+}
+
+/// Takes the exclusive `flock` of a file, until it is closed. Returns false if somebody else holds a lock on it.
+pub fn try_lock(file: &File) -> io::Result<bool> {
+    try_flock(file, FlockOperation::NonBlockingLockExclusive)
+}
+
+/// Takes a shared `flock` of a file, until it is closed. Returns false if somebody else holds the exclusive one.
+pub fn try_lock_shared(file: &File) -> io::Result<bool> {
+    try_flock(file, FlockOperation::NonBlockingLockShared)
+}
+
+fn try_flock(file: &File, operation: FlockOperation) -> io::Result<bool> {
+    match flock(file, operation) {
+        Ok(()) => Ok(true),
+        Err(Errno::WOULDBLOCK) => Ok(false),
+        Err(errno) => Err(errno.into()),
+    }
 }

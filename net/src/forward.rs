@@ -295,10 +295,10 @@ async fn keep(mut wanted: watch::Receiver<Wanted>, outcomes: watch::Sender<Outco
         }
         let changed = found == Ok(Forwarding::NowAccepted);
         let trouble = found.err();
-        if let Some(error) = &trouble
-            && outcomes.borrow().trouble != trouble
-        {
-            warn!("{error}");
+        if let Some(error) = &trouble {
+            if outcomes.borrow().trouble != trouble {
+                warn!("{error}");
+            }
         }
         outcomes.send_replace(Outcome {
             revision: now.revision,
@@ -363,7 +363,7 @@ async fn in_background(
     work: impl FnOnce() -> Result<Forwarding, ForwardError> + Send + 'static,
 ) -> Result<Forwarding, ForwardError> {
     let lost = |error| refused("the look at the packet filter", &io::Error::other(error));
-    spawn_blocking(work).await.map_err(lost).flatten()
+    spawn_blocking(work).await.map_err(lost)?
 }
 
 fn accept_all(bridge: &str, is_exposed: bool) -> Result<Forwarding, ForwardError> {

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use nix::errno::Errno;
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::{
     AfSpecInet, AfSpecInet6, AfSpecUnspec, BridgePortState, In6AddrGenMode, InetDevConf,
-    InfoBridgePort, InfoKind, InfoPortData, LinkAttribute, LinkInfo, LinkMessage,
+    InfoBridgePort, InfoKind, InfoPortData, LinkAttribute, LinkExtentMask, LinkInfo, LinkMessage,
 };
 use rtnetlink::packet_route::nsid::{NsidAttribute, NsidMessage};
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth};
@@ -292,7 +293,7 @@ impl Netlink {
     /// The id by which this namespace refers to another, if it has one.
     pub(crate) async fn namespace_id(&self, ns: &NetNs) -> Result<Option<i32>, NetlinkError> {
         let mut question = NsidMessage::default();
-        let fd = NsidAttribute::Fd(ns.as_fd().as_raw_fd().cast_unsigned());
+        let fd = NsidAttribute::Fd(ns.as_fd().as_raw_fd() as u32);
         question.attributes.push(fd);
         let request = self.request(RouteNetlinkMessage::GetNsId(question), 0);
         let action = || "ask for the number of a network namespace".to_owned();
@@ -305,7 +306,12 @@ impl Netlink {
     }
 
     pub(crate) async fn all_links(&self) -> Result<Vec<LinkMessage>, NetlinkError> {
-        let links = self.dump(|ask| ask.link().get().execute());
+        let links = self.dump(|ask| {
+            // Counters are a third of each link's message.
+            let mask = vec![LinkExtentMask::SkipStats];
+            let all = ask.link().get();
+            all.set_filter_mask(AddressFamily::Unspec, mask).execute()
+        });
         links.await.to(|| "list the links".to_owned())
     }
 

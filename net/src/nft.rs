@@ -1,5 +1,6 @@
 //! Runs `nft` scripts, each atomically and with a timeout.
 
+use std::convert::identity;
 use std::ffi::OsStr;
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -69,7 +70,9 @@ async fn call(
     let started = match ns {
         Some(ns) => {
             let words: Vec<String> = words.iter().map(|&word| word.to_owned()).collect();
-            run_in_background(ns, move || start(&words)).await.flatten()
+            run_in_background(ns, move || start(&words))
+                .await
+                .and_then(identity)
         }
         None => start(words),
     };
@@ -77,7 +80,7 @@ async fn call(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(NftError::NoTool),
         started => started.map_err(NftError::Run)?,
     };
-    let group = Pid::from_raw(child.id().cast_signed());
+    let group = Pid::from_raw(child.id() as i32);
     let finished = spawn_blocking(move || {
         if let Some(mut stdin) = child.stdin.take() {
             // If it ends without reading all, its status says why.
@@ -94,7 +97,7 @@ async fn call(
         );
         return Err(NftError::Run(io::Error::new(io::ErrorKind::TimedOut, said)));
     };
-    let output = finished.map_err(io::Error::other).flatten();
+    let output = finished.map_err(io::Error::other).and_then(identity);
     match output {
         Err(error) => Err(NftError::Run(error)),
         Ok(output) if output.status.success() => Ok(output.stdout),

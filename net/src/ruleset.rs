@@ -283,13 +283,13 @@ async fn keep(
             Err(error) => Err(RulesetError::Refused(error.to_string())),
         };
         let trouble = done.err();
-        if let Some(error) = &trouble
-            && trouble != outcomes.borrow().trouble
-        {
-            match harm {
-                None => warn!("the nftables table {table} is not up to date: {error}"),
-                Some(_) if *error == RulesetError::NoTool => {}
-                Some(harm) => warn!("{harm}: {error}"),
+        if let Some(error) = &trouble {
+            if trouble != outcomes.borrow().trouble {
+                match harm {
+                    None => warn!("the nftables table {table} is not up to date: {error}"),
+                    Some(_) if *error == RulesetError::NoTool => {}
+                    Some(harm) => warn!("{harm}: {error}"),
+                }
             }
         }
         let failed = trouble.is_some();

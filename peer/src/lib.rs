@@ -128,16 +128,21 @@ impl Peer {
                 self.on_router(event, now);
             } else if let Some(event) = self.macs.local.poll_event() {
                 self.on_local_macs(event, now);
-            } else if self.changes < MAX_CHANGES
-                && let Some(event) = self.gossip.poll_event()
-            {
-                self.changes += 1;
+            } else if let Some(event) = self.next_change() {
                 self.on_gossip(event, now);
             } else if !self.tell_router(now) {
                 self.changes = 0;
                 return None;
             }
         }
+    }
+
+    /// The next event of gossip, unless it is time to yield.
+    fn next_change(&mut self) -> Option<weft_gossip::Event> {
+        if self.changes >= MAX_CHANGES {
+            return None;
+        }
+        self.gossip.poll_event().inspect(|_| self.changes += 1)
     }
 
     /// Whether [`Self::poll_effect`] has more to do at once.

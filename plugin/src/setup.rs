@@ -138,11 +138,11 @@ pub fn install(
     }
     let done = file.replace(json)?;
     let installed = Installed { file, note, done };
-    if let Some(added) = &added
-        && let Err(error) = installed.note.write(Some(added))
-    {
-        installed.give_up()?;
-        return Err(error);
+    if let Some(added) = &added {
+        if let Err(error) = installed.note.write(Some(added)) {
+            installed.give_up()?;
+            return Err(error);
+        }
     }
     Ok(installed)
 }

@@ -81,11 +81,11 @@ impl HandshakeLimits {
         let is_full = self.unfinished >= MAX_UNFINISHED;
         let busiest = is_full.then(|| self.busiest()).flatten();
         let visitor = self.visitor(from, now);
-        if let Some(silence) = &mut visitor.silence
-            && now < silence.until
-        {
-            let first = !std::mem::replace(&mut silence.told, true);
-            return Err(HandshakeRefusal::Silent { first });
+        if let Some(silence) = &mut visitor.silence {
+            if now < silence.until {
+                let first = !std::mem::replace(&mut silence.told, true);
+                return Err(HandshakeRefusal::Silent { first });
+            }
         }
         visitor.refill(now);
         let has_room = busiest.is_none_or(|(_, most)| visitor.unfinished < most);

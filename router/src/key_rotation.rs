@@ -82,8 +82,9 @@ impl Keys {
 
     /// Old keys that are to be forgotten.
     pub(crate) fn retire(&mut self, now: Instant) -> Vec<ReceiverIndex> {
-        let due = self.retiring.extract_if(.., |(_, at)| now >= *at);
-        due.map(|(receiver, _)| receiver).collect()
+        let due: Vec<_>;
+        (due, self.retiring) = self.retiring.drain(..).partition(|(_, at)| now >= *at);
+        due.into_iter().map(|(receiver, _)| receiver).collect()
     }
 
     /// When [`Self::is_due`] or [`Self::retire`] has something.

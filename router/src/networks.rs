@@ -44,8 +44,10 @@ impl Networks {
         if *key == NetworkKey::Default {
             return Ok(false);
         }
-        if let Some(users) = self.users.get_mut(key)
-            && users.contains(&peer)
+        if self
+            .users
+            .get(key)
+            .is_some_and(|users| users.contains(&peer))
         {
             return Ok(false);
         }

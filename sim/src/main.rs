@@ -73,10 +73,10 @@ struct Options {
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    if let [first, counts @ ..] = args.as_slice()
-        && first == "scale"
-    {
-        return measure_all(counts);
+    if let [first, counts @ ..] = args.as_slice() {
+        if first == "scale" {
+            return measure_all(counts);
+        }
     }
     let options = match parse(&args) {
         Ok(options) => options,
@@ -102,11 +102,12 @@ fn main() -> ExitCode {
 /// The part of `cargo xtask scale` that is simulated: a row of the table for each number of peers, each in
 /// a process of its own, so that its memory is its own, too.
 fn measure_all(counts: &[String]) -> ExitCode {
-    if let [one, count] = counts
-        && one == "alone"
-        && let Ok(count) = count.parse()
-    {
-        return measure(count);
+    if let [one, count] = counts {
+        if one == "alone" {
+            if let Ok(count) = count.parse() {
+                return measure(count);
+            }
+        }
     }
     let counts: Result<Vec<usize>, _> = counts.iter().map(|count| count.parse()).collect();
     let Some(counts) = counts

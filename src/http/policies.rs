@@ -114,10 +114,10 @@ async fn try_out(node: &Node, policies: Vec<Policy>) -> Answer<api::AppliedPolic
         .ask(|reply| Request::ApplyPolicies(vec![trial], reply))
         .await;
     // It does not matter whether rules can be enforced here, but all labels must be requested from the hosts.
-    if let Err(refused) = applied
-        && refused.status == StatusCode::BAD_REQUEST
-    {
-        return Err(refused);
+    if let Err(refused) = applied {
+        if refused.status == StatusCode::BAD_REQUEST {
+            return Err(refused);
+        }
     }
     let holdings = policies.into_iter().map(|policy| Holding {
         policy: Arc::new(policy),

@@ -90,10 +90,10 @@ fn cut_fields(line: &[u8]) -> Vec<u8> {
     let fields = serde_json::from_slice::<Map<String, Value>>(line);
     let mut fields = fields.unwrap_or_default();
     for field in fields.values_mut() {
-        if let Value::String(text) = field
-            && text.len() > MAX_LINE
-        {
-            *text = cut(text.as_bytes());
+        if let Value::String(text) = field {
+            if text.len() > MAX_LINE {
+                *text = cut(text.as_bytes());
+            }
         }
     }
     format!("{}\n", Value::Object(fields)).into_bytes()

@@ -111,13 +111,13 @@ impl Node {
             if let Some(before) = before {
                 self.unregister(before);
             }
-            if let Some(after) = after
-                && let Err(failure) = self.register(after, &binding.addresses)
-            {
-                warn!(
-                    why = failure.error,
-                    "other peers do not know a container's MAC"
-                );
+            if let Some(after) = after {
+                if let Err(failure) = self.register(after, &binding.addresses) {
+                    warn!(
+                        why = failure.error,
+                        "other peers do not know a container's MAC"
+                    );
+                }
             }
         }
     }

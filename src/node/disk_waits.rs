@@ -101,18 +101,18 @@ impl DiskWaits {
     /// The next item to release now that changes up to `kept` are on disk, or to refuse.
     pub(super) fn due(&mut self, kept: u64, refusal: Option<&Failure>) -> Option<Due> {
         let is_kept = |(change, _, _): &(u64, PeerName, Vec<u8>)| *change <= kept;
-        if self.messages.front().is_some_and(is_kept)
-            && let Some((_, to, bytes)) = self.messages.pop_front()
-        {
-            self.bytes -= bytes.len();
-            return Some(Due::Message { to, bytes });
+        if self.messages.front().is_some_and(is_kept) {
+            if let Some((_, to, bytes)) = self.messages.pop_front() {
+                self.bytes -= bytes.len();
+                return Some(Due::Message { to, bytes });
+            }
         }
         // They came in the order of their changes.
         let is_kept = |waiting: &Waiting| waiting.change.is_some_and(|change| change <= kept);
-        if self.answers.front().is_some_and(is_kept)
-            && let Some(waiting) = self.answers.pop_front()
-        {
-            return Some(Due::Answer(waiting.answer, Ok(())));
+        if self.answers.front().is_some_and(is_kept) {
+            if let Some(waiting) = self.answers.pop_front() {
+                return Some(Due::Answer(waiting.answer, Ok(())));
+            }
         }
         let refusal = refusal?;
         let is_late = |w: &Waiting| w.since.elapsed() >= w.timeout;

@@ -55,9 +55,10 @@ impl Node {
     /// Programs queued MACs into the host for up to [`PLACEMENT_SLICE`].
     pub(super) async fn drain_placements(&mut self) {
         let until = Instant::now() + PLACEMENT_SLICE;
-        while Instant::now() < until
-            && let Some((_, (network, mac))) = self.placements.pending.pop_first()
-        {
+        while Instant::now() < until {
+            let Some((_, (network, mac))) = self.placements.pending.pop_first() else {
+                break;
+            };
             self.place_mac(network, mac).await;
         }
     }
@@ -84,10 +85,10 @@ impl Node {
         if !self.peer.macs().table().is_registered(network, mac) {
             return;
         }
-        if let Some(links) = self.host.links(network)
-            && let Err(error) = fdb::fdb_pin(&self.host.netlink(), mac, &links.tap).await
-        {
-            debug!(%mac, %network, %error, "a container of this host could hijack this MAC");
+        if let Some(links) = self.host.links(network) {
+            if let Err(error) = fdb::fdb_pin(&self.host.netlink(), mac, &links.tap).await {
+                debug!(%mac, %network, %error, "a container of this host could hijack this MAC");
+            }
         }
     }
 
@@ -144,10 +145,10 @@ impl Node {
                 continue;
             };
             let known = fdb::fdb_find(&netlink, &links.bridge, mac).await;
-            if matches!(known, Ok(None | Some(Known::Learned(_))))
-                && let Err(error) = fdb::fdb_keep(&netlink, mac, &binding.port).await
-            {
-                debug!(%mac, %error, "frames for a silent container are flooded");
+            if matches!(known, Ok(None | Some(Known::Learned(_)))) {
+                if let Err(error) = fdb::fdb_keep(&netlink, mac, &binding.port).await {
+                    debug!(%mac, %error, "frames for a silent container are flooded");
+                }
             }
         }
         self.placements.next = next;

@@ -60,8 +60,9 @@ impl Node {
     /// Restores the names of a container that has an interface again.
     pub(super) fn resume_names(&mut self, container: &ContainerId) {
         let suspended = &mut self.persisted.state.suspended_names;
-        let its = suspended.extract_if(.., |name| name.container == container.as_str());
-        let its: Vec<NameState> = its.collect();
+        let is_its = |name: &NameState| name.container == container.as_str();
+        let its: Vec<NameState>;
+        (its, *suspended) = suspended.drain(..).partition(is_its);
         if its.is_empty() {
             return;
         }

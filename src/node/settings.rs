@@ -141,10 +141,10 @@ fn in_force(
 ) -> Vec<Setting> {
     for setting in &mut now {
         let old = before.iter().find(|old| old.name == setting.name);
-        if let Some(old) = old.filter(|old| old.value != setting.value)
-            && !take(setting)
-        {
-            *setting = old.clone();
+        if let Some(old) = old.filter(|old| old.value != setting.value) {
+            if !take(setting) {
+                *setting = old.clone();
+            }
         }
     }
     now

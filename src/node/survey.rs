@@ -135,10 +135,10 @@ impl Node {
             QUESTION => {
                 let mut answer = header(ANSWER, number);
                 let host = self.describe(now);
-                if serde_json::to_writer(&mut answer, &host).is_ok()
-                    && let Err(error) = self.peer.router.send(from, answer, now)
-                {
-                    debug!(peer = %from, %error, "cannot answer a peer's survey request");
+                if serde_json::to_writer(&mut answer, &host).is_ok() {
+                    if let Err(error) = self.peer.router.send(from, answer, now) {
+                        debug!(peer = %from, %error, "cannot answer a peer's survey request");
+                    }
                 }
             }
             REVOCATION => self.on_revocation(from, text),
@@ -155,10 +155,7 @@ impl Node {
                 // Assume that the reply was written half a round trip ago.
                 let passed = millis(now.saturating_duration_since(open.begun)) / 2;
                 let written = unix_ms().saturating_sub(passed);
-                let ahead_ms = host
-                    .time_ms
-                    .cast_signed()
-                    .saturating_sub(written.cast_signed());
+                let ahead_ms = (host.time_ms as i64).saturating_sub(written as i64);
                 let _ = open.answers.try_send(Host { ahead_ms, ..host });
             }
             Ok(_) => debug!(peer = %from, "a peer's survey reply describes another host"),

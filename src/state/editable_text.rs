@@ -51,10 +51,10 @@ pub(super) fn write(
         if let Ok(saved) = pool.saved() {
             pool.saved = Form::Readable(Box::new(Pool::new(saved)));
         }
-        if leave_out >= LeaveOut::Promises
-            && let Form::Readable(pool) = &mut pool.saved
-        {
-            pool.promises = None;
+        if leave_out >= LeaveOut::Promises {
+            if let Form::Readable(pool) = &mut pool.saved {
+                pool.promises = None;
+            }
         }
     }
     if leave_out >= LeaveOut::Secrets {
@@ -128,18 +128,19 @@ fn fill_in(state: &mut State, before: &State) {
         state.secret.clone_from(&before.secret);
     }
     for (id, password) in &mut state.passwords {
-        if password.key.as_deref() == Some(HIDDEN)
-            && let Some(known) = before.passwords.get(id)
-        {
-            password.key.clone_from(&known.key);
+        if password.key.as_deref() == Some(HIDDEN) {
+            if let Some(known) = before.passwords.get(id) {
+                password.key.clone_from(&known.key);
+            }
         }
     }
     for (range, pool) in &mut state.pools {
-        if let Form::Readable(pool) = &mut pool.saved
-            && pool.promises.is_none()
-            && let Some(Ok(saved)) = before.pools.get(range).map(PoolState::saved)
-        {
-            pool.promises = Pool::new(saved).promises;
+        if let Form::Readable(pool) = &mut pool.saved {
+            if pool.promises.is_none() {
+                if let Some(Ok(saved)) = before.pools.get(range).map(PoolState::saved) {
+                    pool.promises = Pool::new(saved).promises;
+                }
+            }
         }
     }
 }

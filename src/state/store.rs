@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use thiserror::Error;
 use weft_api::values::decoded;
+use weft_net::files::try_lock;
 
 use super::private_file::{self, within};
 use super::{FORMAT, State};
@@ -122,14 +123,13 @@ impl Store {
             // On a disk that is read-only for now, the file of the last run does.
             .or_else(|error| File::open(within(&dir, LOCK)).map_err(|_| error))
             .map_err(failed("open", &path.join(LOCK)))?;
-        match lock.try_lock() {
-            Ok(()) => Ok(Self {
+        match try_lock(&lock).map_err(failed("lock", &path.join(LOCK)))? {
+            true => Ok(Self {
                 path: path.to_owned(),
                 dir,
                 _lock: lock,
             }),
-            Err(fs::TryLockError::WouldBlock) => Err(StateError::Locked(path.to_owned())),
-            Err(fs::TryLockError::Error(source)) => Err(failed("lock", &path.join(LOCK))(source)),
+            false => Err(StateError::Locked(path.to_owned())),
         }
     }
 

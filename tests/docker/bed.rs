@@ -388,7 +388,7 @@ impl Bed {
 impl Host {
     /// Ends all of it and waits until the kernel has taken it apart.
     fn end(&mut self) {
-        let _ = kill(Pid::from_raw(self.first.cast_signed()), Signal::SIGKILL);
+        let _ = kill(Pid::from_raw(self.first as i32), Signal::SIGKILL);
         let _ = self.parent.wait();
     }
 }

@@ -54,7 +54,7 @@ pub(crate) fn run_within(timeout: Duration, command: &mut Command) -> Outcome {
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || sender.send(child.wait_with_output()));
     let Ok(output) = receiver.recv_timeout(timeout) else {
-        let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
+        let _ = kill(Pid::from_raw(pid as i32), Signal::SIGKILL);
         panic!("{command:?} did not end within {timeout:?}");
     };
     let output = output.unwrap();

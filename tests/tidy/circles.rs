@@ -75,7 +75,7 @@ fn modules(folder: &Path, sources: &[PathBuf]) -> Modules {
         let module = path.strip_prefix(folder).ok()?.with_extension("");
         let parts = module.iter().map(|part| part.to_str().unwrap().to_owned());
         let mut parts: Vec<_> = parts.collect();
-        parts.pop_if(|last| ["mod", "lib", "main"].contains(&last.as_str()));
+        parts.retain(|part| !["mod", "lib", "main"].contains(&part.as_str()));
         let is_test = |part: &String| ["tests", "testing", "simulation"].contains(&part.as_str());
         (!parts.iter().any(is_test)).then(|| (parts, code(&fs::read_to_string(path).unwrap())))
     });

@@ -53,6 +53,7 @@ cargo xtask scale [--peers N,…]
 cargo xtask dist    the program of the packages: small, and for every distribution
 cargo xtask deb|rpm a package for Debian and Ubuntu, or for Fedora and RHEL, in target/
 cargo xtask lint    fmt, clippy, docs, deny, the unit for systemd
+cargo xtask msrv    whether the oldest supported compiler, that of Debian 13, accepts the program
 cargo xtask bench [--instructions] [NAME]
                     how long each step of a frame's way takes, or how many instructions, counted by valgrind; only
                     benches with NAME in theirs, if it is given
@@ -85,6 +86,7 @@ fn main() -> ExitCode {
         ["docker-bench"] => docker::bench(),
         ["page"] => page(),
         ["lint"] => lint(),
+        ["msrv"] => msrv(),
         ["dist"] => package::program().map(drop),
         ["deb"] => package::deb().map(drop),
         ["rpm"] => package::rpm(),
@@ -120,9 +122,9 @@ fn test() -> Result<(), String> {
     ])?;
     let mut step = cargo("tests", "test --workspace --locked --no-fail-fast");
     if env::var_os(TEST_THREADS).is_none() {
-        // Tests in namespaces wait half of the time.
+        // Tests in namespaces mostly wait.
         let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        step = step.env(TEST_THREADS, (processors + 1).to_string());
+        step = step.env(TEST_THREADS, (processors + 5).to_string());
     }
     if let Some(programs) = prometheus::programs() {
         step = step.env("WEFT_TEST_PROMETHEUS", programs);
@@ -226,6 +228,16 @@ fn lint() -> Result<(), String> {
     }
     let deny = "deny --log-level error check licenses bans sources";
     cargo("licences, bans, sources", deny).run()
+}
+
+/// Checks the program with Debian 13's compiler. Dependencies do not always declare that they need a newer one.
+fn msrv() -> Result<(), String> {
+    const RUSTC: &str = "usr/bin/rustc";
+    let root = debian::cache("rustc-trixie")?;
+    debian::unpack_whole("trixie", &["rustc"], &root)?;
+    debian::take_own_libraries(&root, RUSTC)?;
+    let check = cargo("msrv", "check --locked --target-dir target/msrv");
+    check.env("RUSTC", root.join(RUSTC)).run()
 }
 
 /// The unit for systemd, which need not run here. It names the program where it is installed to; here

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use weft_api::types::{AddName, RemoveNames};
 use weft_api::{CallError, Client, ContainerId};
+use weft_net::files::try_lock;
 
 use super::weave_net::WeaveNet;
 
@@ -27,7 +28,7 @@ type Record = (String, IpAddr);
 /// Keeps both tables in sync while both routers run, unless another process already does.
 pub(super) async fn keep(router: &Client, weave: &WeaveNet) {
     let lock = File::create(router.socket().with_file_name("migrate.lock"));
-    let Some(_lock) = lock.ok().filter(|lock| lock.try_lock().is_ok()) else {
+    let Some(_lock) = lock.ok().filter(|lock| try_lock(lock).unwrap_or(false)) else {
         return;
     };
     let mut last = Instant::now();

@@ -280,7 +280,7 @@ impl Allocator {
                 }
             }
         }
-        if tell && let Some(ring) = self.ring.as_ref().map(Ring::id) {
+        if let Some(ring) = self.ring.as_ref().filter(|_| tell).map(Ring::id) {
             let (mark, addrs) = (self.mark(), self.used());
             let message = ElectorMessage::Used { mark, addrs };
             self.send(from, &Message::Elector { ring, message });
@@ -288,10 +288,10 @@ impl Allocator {
     }
 
     pub(crate) fn handle_refused(&mut self, from: PeerName, nonce: u32) {
-        if let Some(state) = self.lease.electors.get_mut(&from)
-            && state.asked.as_ref().is_some_and(|a| a.nonce == nonce)
-        {
-            state.refused = true;
+        if let Some(state) = self.lease.electors.get_mut(&from) {
+            if state.asked.as_ref().is_some_and(|a| a.nonce == nonce) {
+                state.refused = true;
+            }
         }
     }
 

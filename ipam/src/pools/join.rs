@@ -36,7 +36,12 @@ impl Pools {
         if !is_here && self.gone.get(&pool).is_some_and(|until| now < *until) {
             return None;
         }
-        if !is_here && let Err(why) = self.join(pool, now) {
+        let joined = if is_here {
+            Ok(())
+        } else {
+            self.join(pool, now).map(drop)
+        };
+        if let Err(why) = joined {
             if self.conflicting.len() >= MAX_CONFLICTING {
                 let (reachable, neighbours) = (&self.reachable, &self.neighbours);
                 let is_here =

@@ -68,13 +68,14 @@ pub(super) fn remove(bridge: &str, passes: &[Pass]) {
             false => passes,
         };
         for rule in chain.rules().unwrap_or_default() {
-            if let Some((_, handle)) = rule.rsplit_once("# handle ")
-                && passes
+            if let Some((_, handle)) = rule.rsplit_once("# handle ") {
+                if passes
                     .iter()
                     .any(|pass| chain.has_let_past(&rule, bridge, *pass))
-            {
-                // One that went meanwhile need not be deleted.
-                let _ = nft(&chain.words(&["delete", "rule"], &["handle", handle]));
+                {
+                    // One that went meanwhile need not be deleted.
+                    let _ = nft(&chain.words(&["delete", "rule"], &["handle", handle]));
+                }
             }
         }
     }
@@ -143,15 +144,15 @@ fn chains_in(listed: &str, hook: &str) -> Vec<Chain> {
             ["chain", called, ..] => name = Some(called),
             ["type", "filter", "hook", at, ..] if at == hook => {
                 let of_ours = ["ip", "ip6", "inet", "bridge"];
-                if let (Some((family, table)), Some(name)) = (table, name)
-                    && of_ours.contains(&family)
-                {
-                    found.push(Chain {
-                        family: family.to_owned(),
-                        table: table.to_owned(),
-                        name: name.to_owned(),
-                        drops: line.contains("policy drop"),
-                    });
+                if let (Some((family, table)), Some(name)) = (table, name) {
+                    if of_ours.contains(&family) {
+                        found.push(Chain {
+                            family: family.to_owned(),
+                            table: table.to_owned(),
+                            name: name.to_owned(),
+                            drops: line.contains("policy drop"),
+                        });
+                    }
                 }
             }
             _ => {}

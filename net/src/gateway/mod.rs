@@ -208,10 +208,10 @@ impl Worker {
                 .add_temporary_address(link, *addr, *prefix, LIFETIME);
             given.await.map_err(|error| error.to_string())?;
             let is_new = !self.temporary.contains(&address);
-            if (is_new || instance.announces)
-                && let Err(error) = self.announce(link, *addr).await
-            {
-                warn!(%addr, link, %error, "a gateway's address is not announced to the LAN");
+            if is_new || instance.announces {
+                if let Err(error) = self.announce(link, *addr).await {
+                    warn!(%addr, link, %error, "a gateway's address is not announced to the LAN");
+                }
             }
             temporary.insert(address);
         }

@@ -180,10 +180,10 @@ async fn keep(port: u16, mut orders: watch::Receiver<Order>, found: watch::Sende
             }
         };
         let trouble = done.err();
-        if let Some(error) = &trouble
-            && trouble != found.borrow().trouble
-        {
-            warn!("{error}");
+        if let Some(error) = &trouble {
+            if trouble != found.borrow().trouble {
+                warn!("{error}");
+            }
         }
         found.send_replace(Found {
             number: order.number,

@@ -233,11 +233,11 @@ impl<'a> Attachment<'a> {
         let routes = found.routes.iter();
         let routes = routes.map(|route| ((route.to.addr(), route.to.prefix()), route.via));
         let routes: Vec<_> = routes.collect();
-        if !routes.is_empty()
-            && let Err(error) = gateway_routes::set(self.wanted.ns, &routes).await
-        {
-            let note = format!("the container does not use its gateway yet: {error}");
-            self.notes.push(note);
+        if !routes.is_empty() {
+            if let Err(error) = gateway_routes::set(self.wanted.ns, &routes).await {
+                let note = format!("the container does not use its gateway yet: {error}");
+                self.notes.push(note);
+            }
         }
     }
 

@@ -167,10 +167,10 @@ fn show_frames() {
 fn switch_on(switches: &[&str], else_what: &str) {
     for switch in switches {
         let switch = Path::new(SETTINGS).join(switch);
-        if fs::read(&switch).is_ok_and(|is| is.starts_with(b"0"))
-            && let Err(error) = fs::write(&switch, "1")
-        {
-            note(&format!("{else_what} ({}): {error}", switch.display()));
+        if fs::read(&switch).is_ok_and(|is| is.starts_with(b"0")) {
+            if let Err(error) = fs::write(&switch, "1") {
+                note(&format!("{else_what} ({}): {error}", switch.display()));
+            }
         }
     }
 }

@@ -17,10 +17,10 @@ use super::{PREFIX, note};
 /// Detaches a container, or what remains of it.
 pub(super) async fn del(client: &Client, call: &Call) {
     let ns = call.netns.as_ref().and_then(|path| NetNs::open(path).ok());
-    if let Some(ns) = ns
-        && let Err(error) = weft_net::attach::detach(&ns, &call.ifname, None).await
-    {
-        note(&format!("{} stays: {error}", call.ifname));
+    if let Some(ns) = ns {
+        if let Err(error) = weft_net::attach::detach(&ns, &call.ifname, None).await {
+            note(&format!("{} stays: {error}", call.ifname));
+        }
     }
     if !free(client, &call.id).await {
         remember(client, &call.id);

@@ -30,11 +30,11 @@ impl Plugin {
         let options = NetworkOptions::of_call(&asked.options)?;
         let router = self.router().await?;
         let default = router.network().await?;
-        if let Some(asked) = options.mtu.clone()
-            && asked != default.mtu.to_string()
-        {
-            let ours = default.mtu;
-            return Err(PluginError::Mtu { asked, ours });
+        if let Some(asked) = options.mtu.clone() {
+            if asked != default.mtu.to_string() {
+                let ours = default.mtu;
+                return Err(PluginError::Mtu { asked, ours });
+            }
         }
         if asked
             .subnets()

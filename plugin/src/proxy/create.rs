@@ -116,12 +116,12 @@ impl Proxy {
         let show = |found: &mut Value| {
             let id = found["Id"].as_str();
             let id = id.and_then(|id| ContainerId::new(id).ok());
-            if let (Some(id), Ok(report)) = (id, report)
-                && let Some(held) = report.holders().find(|holder| holder.container == id)
-            {
-                let mut macs = report.router.macs.iter();
-                let mac = macs.find(|mac| mac.addresses.contains(&held.cidr.addr()));
-                show_address(found, held.cidr, mac.map(|mac| mac.mac));
+            if let (Some(id), Ok(report)) = (id, report) {
+                if let Some(held) = report.holders().find(|holder| holder.container == id) {
+                    let mut macs = report.router.macs.iter();
+                    let mac = macs.find(|mac| mac.addresses.contains(&held.cidr.addr()));
+                    show_address(found, held.cidr, mac.map(|mac| mac.mac));
+                }
             }
         };
         changed(answer, show).await

@@ -276,9 +276,7 @@ impl Call {
             [version, rest @ ..] if is_version(version) => rest,
             all => all,
         };
-        if method == Method::GET
-            && let ["containers", _, "json"] = unversioned
-        {
+        if method == Method::GET && matches!(unversioned, ["containers", _, "json"]) {
             return Self::Inspect;
         }
         if method != Method::POST {

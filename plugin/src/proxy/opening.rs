@@ -26,7 +26,7 @@ pub(super) fn as_stream(text: &[u8]) -> Option<Vec<u8>> {
     if text.starts_with(HTTP_2) {
         return Some(text.to_vec());
     }
-    let head = str::from_utf8(text.get(..end_of_head(text)?)?).ok()?;
+    let head = std::str::from_utf8(text.get(..end_of_head(text)?)?).ok()?;
     let (first, fields) = head.split_once("\r\n")?;
     let mut words = first.split(' ');
     let method: Method = words.next()?.parse().ok()?;

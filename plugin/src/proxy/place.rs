@@ -6,7 +6,7 @@
 //! Invariant: dockerd's socket is never taken for ours, wherever the router's socket is.
 
 use std::ffi::OsString;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
@@ -18,6 +18,7 @@ use anyhow::{bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::net::UnixListener;
+use weft_net::files::{try_lock, try_lock_shared};
 
 use super::held_socket::HeldSocket;
 use super::own_socket;
@@ -58,12 +59,8 @@ impl Place {
             .mode(0o600)
             .open(&path);
         let mut lock = open.map_err(cannot("open", &path))?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                bail!("a proxy listens on {} already", socket.display())
-            }
-            Err(TryLockError::Error(error)) => return Err(cannot("lock", &path)(error)),
+        if !try_lock(&lock).map_err(cannot("lock", &path))? {
+            bail!("a proxy listens on {} already", socket.display());
         }
         let note = lock
             .set_len(0)
@@ -171,9 +168,8 @@ fn is_other_program(socket: &Path) -> bool {
 fn holder(socket: &Path) -> Option<Pid> {
     let path = lock_of(socket);
     let lock = File::open(&path).ok()?;
-    match lock.try_lock_shared() {
-        Err(TryLockError::WouldBlock) => {}
-        Ok(()) | Err(TryLockError::Error(_)) => return None,
+    if try_lock_shared(&lock).ok()? {
+        return None;
     }
     noted(&path)?.filter(|pid| *pid > 1).map(Pid::from_raw)
 }

@@ -94,10 +94,10 @@ pub(super) fn before_start(bundle: &Path, id: &str) {
     };
     let addresses = addresses.split(' ').filter_map(|word| word.parse().ok());
     let addresses: Vec<_> = addresses.collect();
-    if let Ok(bundle) = Bundle::open(bundle)
-        && let Some(record) = Record::of(Some(&bundle), id)
-    {
-        name_itself(&bundle, &record, &addresses);
+    if let Ok(bundle) = Bundle::open(bundle) {
+        if let Some(record) = Record::of(Some(&bundle), id) {
+            name_itself(&bundle, &record, &addresses);
+        }
     }
 }
 

@@ -24,7 +24,7 @@ impl Dockerd {
     pub fn find(pid_file: &Path, config: &Path) -> Option<Self> {
         let noted = fs::read_to_string(pid_file).unwrap_or_default();
         let noted = noted.trim().parse().ok();
-        let all = pids().map(u32::cast_signed);
+        let all = pids().map(|pid| pid as i32);
         // The number in the file may be another program's by now.
         let mut found = { noted.into_iter().chain(all) }
             .filter(|pid| *pid > 0 && is_called(*pid, DOCKERD))

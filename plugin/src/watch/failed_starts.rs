@@ -25,10 +25,10 @@ pub async fn start_given_up(router: Client, network: &str) {
     let mut tries = Tries::new();
     loop {
         sleep(CHECK_INTERVAL).await;
-        if is_ready(&router).await
-            && let Err(error) = look(&mut tries, network).await
-        {
-            debug!(%error, "cannot look for containers that Docker failed to start");
+        if is_ready(&router).await {
+            if let Err(error) = look(&mut tries, network).await {
+                debug!(%error, "cannot look for containers that Docker failed to start");
+            }
         }
     }
 }

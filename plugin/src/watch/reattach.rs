@@ -42,8 +42,9 @@ fn as_before(kept: &Attachments, held: &[Cidr]) -> Vec<(Vec<AddressSpec>, Attach
     let mut rest = held.to_vec();
     let mut ways = Vec::new();
     for attachment in &kept.attachments {
-        let is_its = |cidr: &mut Cidr| attachment.addresses.contains(&cidr.addr());
-        let addresses: Vec<Cidr> = rest.extract_if(.., is_its).collect();
+        let is_its = |cidr: &Cidr| attachment.addresses.contains(&cidr.addr());
+        let addresses: Vec<Cidr>;
+        (addresses, rest) = rest.into_iter().partition(is_its);
         let options = AttachOptions {
             network: attachment.network.clone(),
             multicast_route: attachment.multicast_route,

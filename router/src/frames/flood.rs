@@ -294,7 +294,7 @@ mod tests {
                 self.newest = Some(number);
                 return self.had.insert(number);
             };
-            let distance = i64::from(number.wrapping_sub(newest).cast_signed());
+            let distance = i64::from(number.wrapping_sub(newest) as i32);
             if distance.abs() > i64::from(MAX_STEP) {
                 self.had.clear();
             }

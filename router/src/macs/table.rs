@@ -148,11 +148,10 @@ impl MacTable {
             return Learned::Known;
         }
         let claim = self.claim_of(key, location);
-        if let Some(at) = before
-            && claim != Some(Kind::Registered)
-            && self.registered_at(key).next().is_some()
-        {
-            return Learned::Kept { at };
+        if let Some(at) = before {
+            if claim != Some(Kind::Registered) && self.registered_at(key).next().is_some() {
+                return Learned::Kept { at };
+            }
         }
         let crowded = claim.is_none() && count_of(&self.count, location) >= MAX_MACS_PER_LOCATION;
         if crowded || before.is_none() && self.len() >= MAX_MACS {
@@ -371,13 +370,13 @@ impl MacTable {
     }
 
     fn unclaim(&mut self, key: Key, location: Location) {
-        if let Some(claims) = self.claims.get_mut(&key)
-            && claims.remove(&location).is_some()
-        {
-            if claims.is_empty() {
-                self.claims.remove(&key);
+        if let Some(claims) = self.claims.get_mut(&key) {
+            if claims.remove(&location).is_some() {
+                if claims.is_empty() {
+                    self.claims.remove(&key);
+                }
+                take_one(&mut self.claimed, location);
             }
-            take_one(&mut self.claimed, location);
         }
     }
 

@@ -332,10 +332,8 @@ mod tests {
                 while let Some((at, reply)) = on_the_way.pop_front_if(|(at, _)| *at <= now) {
                     liveness.handle(addr(1), reply, at);
                 }
-                if let Some(request) = liveness.handle_timeout(now)
-                    && passes()
-                    && passes()
-                {
+                let request = liveness.handle_timeout(now);
+                if let Some(request) = request.filter(|_| passes() && passes()) {
                     on_the_way.push_back((now + ms(50), reply(request)));
                 }
                 assert!(liveness.is_alive(), "{percent} %, {:?}", now - start);

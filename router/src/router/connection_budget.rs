@@ -30,10 +30,10 @@ impl Router {
     /// Frames captured on this host were sent to this peer a moment ago, directly or over others.
     pub fn handle_demand(&mut self, peer: PeerName, now: Instant) {
         // It may have been full when it was last dialled.
-        if self.selection.handle_demand(peer, now)
-            && let Some(dial) = self.discovery.dial(peer)
-        {
-            dial.hurry(now);
+        if self.selection.handle_demand(peer, now) {
+            if let Some(dial) = self.discovery.dial(peer) {
+                dial.hurry(now);
+            }
         }
     }
 
@@ -64,10 +64,10 @@ impl Router {
         let new_ring_neighbours = self.selection.review(&peers, is_usable, now);
         for peer in new_ring_neighbours {
             // An earlier failure may be over.
-            if let Some(dial) = self.discovery.dial(peer)
-                && dial.error().is_some()
-            {
-                dial.hurry(now);
+            if let Some(dial) = self.discovery.dial(peer) {
+                if dial.error().is_some() {
+                    dial.hurry(now);
+                }
             }
         }
         let selection = &self.selection;

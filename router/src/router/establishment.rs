@@ -107,9 +107,8 @@ impl Router {
     pub fn watch_closely(&mut self, peer: PeerName, now: Instant) {
         let is_it = |link: &Link| link.up().is_some() && link.name() == Some(peer);
         let found = self.conns.links.iter().find(|(_, link)| is_it(link));
-        if let Some((&conn, _)) = found
-            && let Some(up) = self.conns.links.up_mut(conn)
-        {
+        let found = found.map(|(&conn, _)| conn);
+        if let Some(up) = found.and_then(|conn| self.conns.links.up_mut(conn)) {
             up.liveness.handle_no_traffic(now);
         }
         self.finish(now);

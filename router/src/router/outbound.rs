@@ -167,8 +167,11 @@ impl Router {
     pub(super) fn abandon(&mut self, conn: ConnId, now: Instant) {
         if self.conns.dials.remove(&conn).is_some() {
             self.events.push_back(Event::Close { conn });
-        } else if let Some(link) = self.conns.links.get(&conn)
-            && link.up().is_none()
+        } else if self
+            .conns
+            .links
+            .get(&conn)
+            .is_some_and(|link| link.up().is_none())
         {
             self.hang_up(conn, "it is no longer needed", now);
         }

@@ -62,11 +62,11 @@ impl Router {
             self.relayed_dropped += 1;
         } else if relayed.destination == self.config.name {
             self.take_piece(from, relayed, now);
-        } else if let Some(onward) = self.onward(from, relayed.source, relayed.destination)
-            && let Some(hops) = relayed.hops.checked_sub(1)
-        {
-            let message = Control::Relayed(Relayed { hops, ..relayed });
-            self.send_control(onward, &message, now);
+        } else if let Some(onward) = self.onward(from, relayed.source, relayed.destination) {
+            if let Some(hops) = relayed.hops.checked_sub(1) {
+                let message = Control::Relayed(Relayed { hops, ..relayed });
+                self.send_control(onward, &message, now);
+            }
         }
     }
 
@@ -211,12 +211,11 @@ impl Router {
         let Some(hello) = link.hello.clone() else {
             return;
         };
-        if let Some(up) = link.up_mut()
-            && !up.announced
-            && up.liveness.is_alive()
-        {
-            up.announced = true;
-            self.announce(conn, hello, now);
+        if let Some(up) = link.up_mut() {
+            if !up.announced && up.liveness.is_alive() {
+                up.announced = true;
+                self.announce(conn, hello, now);
+            }
         }
     }
 

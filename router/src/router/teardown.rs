@@ -208,15 +208,15 @@ impl Router {
         if let Stage::Up(up) = &link.stage {
             self.events.push_back(Event::Uninstall { conn });
             self.links_changed = true;
-            if let Some(peer) = link.name()
-                && self.conns.peers.get(&peer) == Some(&conn)
-            {
-                self.conns.peers.remove(&peer);
-                match self.successor(conn, link) {
-                    Some(successor) => self.install(successor, InheritedState::of(up), now),
-                    None => {
-                        self.disconnected(peer, ended, up.announced, now);
-                        self.datapath_gone(peer, matches!(end, End::Closed(_)), now);
+            if let Some(peer) = link.name() {
+                if self.conns.peers.get(&peer) == Some(&conn) {
+                    self.conns.peers.remove(&peer);
+                    match self.successor(conn, link) {
+                        Some(successor) => self.install(successor, InheritedState::of(up), now),
+                        None => {
+                            self.disconnected(peer, ended, up.announced, now);
+                            self.datapath_gone(peer, matches!(end, End::Closed(_)), now);
+                        }
                     }
                 }
             }

@@ -56,13 +56,14 @@ impl Election {
         out: &mut Outbox,
         now: Instant,
     ) -> Option<Decree> {
-        if self.proposer.is_due(now)
-            && let Some(ballot) =
+        if self.proposer.is_due(now) {
+            if let Some(ballot) =
                 self.proposer
                     .prepare(participants.us, &mut self.acceptor, rng, now)
-        {
-            let prepare = |peer: &PeerName| (*peer, Message::Prepare { ballot });
-            out.extend(participants.reachable.iter().map(prepare));
+            {
+                let prepare = |peer: &PeerName| (*peer, Message::Prepare { ballot });
+                out.extend(participants.reachable.iter().map(prepare));
+            }
         }
         self.propose(participants, rng, out, now)
     }

@@ -140,15 +140,15 @@ impl Allocator {
                 used: used.take(MAX_ADDRS).collect(),
             };
             self.send(from, &Message::Elector { ring, message });
-        } else if let Some(promised) = self.takeover.votes.acceptor.promised
-            && promised > ballot
-        {
-            let message = ElectorMessage::Outbid {
-                number,
-                ballot,
-                promised,
-            };
-            self.send(from, &Message::Elector { ring, message });
+        } else if let Some(promised) = self.takeover.votes.acceptor.promised {
+            if promised > ballot {
+                let message = ElectorMessage::Outbid {
+                    number,
+                    ballot,
+                    promised,
+                };
+                self.send(from, &Message::Elector { ring, message });
+            }
         }
     }
 }

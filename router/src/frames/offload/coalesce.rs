@@ -81,15 +81,14 @@ impl Coalescer {
             self.flush(&mut sink);
             return sink(single);
         };
-        if let Some(run) = &mut self.run
-            && run.unfinished == unfinished
-            && run.is_continued_by(&self.buffer, frame, &layout)
-        {
-            let more_may_follow = run.add(&mut self.buffer, frame);
-            if !more_may_follow {
-                self.flush(sink);
+        if let Some(run) = &mut self.run {
+            if run.unfinished == unfinished && run.is_continued_by(&self.buffer, frame, &layout) {
+                let more_may_follow = run.add(&mut self.buffer, frame);
+                if !more_may_follow {
+                    self.flush(sink);
+                }
+                return;
             }
-            return;
         }
         self.flush(&mut sink);
         match Run::begin(&mut self.buffer, frame, layout, unfinished) {

@@ -129,16 +129,17 @@ impl<'a> Segmenter<'a> {
     /// if they are short enough, if this is no super-frame, or if there would be too many of them. To be called
     /// before the first frame is written.
     pub fn fit(&mut self, longest: usize) {
-        if let Work::Segments(plan) = &mut self.work
-            && plan.payload + plan.size > longest
-            && plan.protocol == Protocol::Tcp
-            && longest > plan.payload
-        {
-            let size = longest - plan.payload;
-            let smaller = Plan { size, ..*plan };
-            let frames = smaller.frames(self.frame);
-            if frames <= MAX_FRAMES {
-                (*plan, self.frames) = (smaller, frames);
+        if let Work::Segments(plan) = &mut self.work {
+            if plan.payload + plan.size > longest
+                && plan.protocol == Protocol::Tcp
+                && longest > plan.payload
+            {
+                let size = longest - plan.payload;
+                let smaller = Plan { size, ..*plan };
+                let frames = smaller.frames(self.frame);
+                if frames <= MAX_FRAMES {
+                    (*plan, self.frames) = (smaller, frames);
+                }
             }
         }
     }
