@@ -248,9 +248,11 @@ pub(crate) fn find_out(broken: Broken, seeds: u64) -> Result<(u64, String), Stri
 
 #[test]
 fn every_rule_that_is_switched_off_is_found_out() {
-    for broken in Broken::ALL {
-        find_out(broken, 60).unwrap();
-    }
+    std::thread::scope(|scope| {
+        for broken in Broken::ALL {
+            scope.spawn(move || find_out(broken, 60).unwrap());
+        }
+    });
 }
 
 #[test]

@@ -132,7 +132,9 @@ pub(crate) fn eventually<T, E: Display>(
                 "not within {within:?}: {what}; at last: {why}"
             ),
         }
-        thread::sleep(Duration::from_millis(50));
+        // Each look starts programs, which other tests have to share the processors with.
+        let pause = (begin.elapsed() / 8).min(Duration::from_secs(1));
+        thread::sleep(pause.max(Duration::from_millis(50)));
     }
 }
 

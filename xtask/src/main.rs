@@ -14,11 +14,11 @@ mod machines;
 mod package;
 mod prometheus;
 mod step;
+mod suite;
 mod threads;
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::num::NonZeroUsize;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -63,15 +63,12 @@ cargo xtask fuzz [SECONDS]
                     give each fuzz target inputs that lead further and further, 60 s unless told otherwise
 ";
 
-/// How many tests run at a time.
-const TEST_THREADS: &str = "RUST_TEST_THREADS";
-
 fn main() -> ExitCode {
     let args: Vec<String> = env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match args.as_slice() {
-        ["check"] => lint().and_then(|()| test()),
-        ["test"] => test(),
+        ["check"] => lint().and_then(|()| suite::run()),
+        ["test"] => suite::run(),
         ["docker", "--docker", release] => docker::test(Some(release), ""),
         ["docker", "--docker", release, name] => docker::test(Some(release), name),
         ["docker"] => docker::test(None, ""),
@@ -109,27 +106,6 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-fn test() -> Result<(), String> {
-    install_packages(&[
-        ("nft", "nftables"),
-        ("iptables", "iptables"),
-        ("ip", "iproute2"),
-        ("ethtool", "ethtool"),
-        ("sysctl", "procps"),
-        ("strace", "strace"),
-    ])?;
-    let mut step = cargo("tests", "test --workspace --locked --no-fail-fast");
-    if env::var_os(TEST_THREADS).is_none() {
-        // Tests in namespaces mostly wait.
-        let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        step = step.env(TEST_THREADS, (processors + 5).to_string());
-    }
-    if let Some(programs) = prometheus::programs() {
-        step = step.env("WEFT_TEST_PROMETHEUS", programs);
-    }
-    step.run()
 }
 
 /// The tests of `tests/page.rs`.

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader};
+use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Instant;
 
@@ -10,18 +11,18 @@ use crate::{command, words};
 /// A command, and what it is called in the output.
 #[must_use]
 pub(crate) struct Step {
-    name: &'static str,
+    name: String,
     command: Command,
 }
 
 /// A step that runs cargo with these arguments, which are separated by spaces.
-pub(crate) fn cargo(name: &'static str, args: &str) -> Step {
+pub(crate) fn cargo(name: &str, args: &str) -> Step {
     Step::new(name, "cargo").args(args.split_whitespace())
 }
 
 impl Step {
-    pub(crate) fn new(name: &'static str, program: impl AsRef<OsStr>) -> Self {
-        let command = command(program);
+    pub(crate) fn new(name: &str, program: impl AsRef<OsStr>) -> Self {
+        let (name, command) = (name.to_owned(), command(program));
         Self { name, command }
     }
 
@@ -35,9 +36,25 @@ impl Step {
         self
     }
 
+    /// Has it run in another folder than the project's.
+    pub(crate) fn within(mut self, folder: &Path) -> Self {
+        self.command.current_dir(folder);
+        self
+    }
+
+    /// Runs it beside another step, and returns what it printed instead of mixing that with the other's.
+    pub(crate) fn run_aside(mut self) -> (String, Result<(), String>) {
+        let mut printed = format!("== {}\n", self.name);
+        let done = self.command.output().map(|output| {
+            printed += &String::from_utf8_lossy(&[output.stdout, output.stderr].concat());
+            output.status
+        });
+        (printed, self.judge(done))
+    }
+
     /// Runs it and prints how long it took.
     pub(crate) fn run(self) -> Result<(), String> {
-        let (name, started) = (self.name, Instant::now());
+        let (name, started) = (self.name.clone(), Instant::now());
         let done = self.run_untimed();
         println!("== {name}: {:.0} s", started.elapsed().as_secs_f64());
         done
@@ -72,7 +89,12 @@ impl Step {
         run: impl FnOnce(&mut Command) -> io::Result<ExitStatus>,
     ) -> Result<(), String> {
         println!("== {}: {}", self.name, words(&self.command));
-        match run(&mut self.command) {
+        let done = run(&mut self.command);
+        self.judge(done)
+    }
+
+    fn judge(&self, done: io::Result<ExitStatus>) -> Result<(), String> {
+        match done {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(format!("{} failed ({status})", self.name)),
             Err(e) => Err(format!("{}: {e}", self.command.get_program().display())),
