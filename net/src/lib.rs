@@ -20,7 +20,10 @@
 //! * [`masquerade`]: address translation for an exposed host; [`ruleset`]: keeps an nftables table as configured;
 //!   [`container_rules`]: the same in containers.
 //! * [`sandbox`]: processes in namespaces of their own, for `weft lab`.
-//! * [`executor`]: a thread's tokio runtime; [`files`]: deleting and replacing files; [`process`]: `/proc`.
+//! * [`executor`]: a thread's tokio runtime; [`files`]: deleting, replacing and locking files; [`process`]: `/proc`.
+//!
+//! This crate is not optimised in a release build. What every frame passes is marked `#[inline]`, so that it is compiled
+//! with the data plane, which is.
 //!
 //! Invariant: this is the only crate with `unsafe`, and in it only the files that say so.
 #![deny(unsafe_op_in_unsafe_fn)]

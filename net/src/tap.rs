@@ -159,11 +159,13 @@ impl Tap {
     }
 
     /// The first queue, and the only one unless more were asked for.
+    #[inline]
     pub fn queue(&self) -> &Queue {
         &self.queues[0]
     }
 
     /// All queues. Each must be read, or the flows hashed to it stall.
+    #[inline]
     pub fn queues(&self) -> &[Queue] {
         &self.queues
     }
@@ -172,6 +174,7 @@ impl Tap {
     ///
     /// # Errors
     /// If the device is down or gone, has no room, or the header does not fit the frame.
+    #[inline]
     pub fn send(&self, header: &[u8; HEADER_LEN], frame: &[u8]) -> io::Result<()> {
         let parts = [IoSlice::new(header), IoSlice::new(frame)];
         let queue = self.detached.as_ref().unwrap_or(self.queue());
@@ -179,6 +182,7 @@ impl Tap {
     }
 
     /// Whether the kernel segments super-frames of UDP datagrams that are sent to it (since Linux 6.2).
+    #[inline]
     pub fn segments_udp(&self) -> bool {
         self.segments_udp
     }

@@ -58,6 +58,7 @@ impl Queue {
     ///
     /// # Errors
     /// If the device is gone.
+    #[inline]
     pub fn recv(&self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
             // The caller has usually just found the queue empty, so wait before reading.
@@ -75,6 +76,7 @@ impl Queue {
     ///
     /// # Errors
     /// If the device is gone.
+    #[inline]
     pub fn recv_now(&self, buf: &mut [u8]) -> io::Result<Option<usize>> {
         let read = match self.polled {
             true => (&self.file).read(buf),
@@ -86,6 +88,7 @@ impl Queue {
         }
     }
 
+    #[inline]
     fn read_now(&self, buf: &mut [u8]) -> io::Result<usize> {
         let part = libc::iovec {
             iov_base: buf.as_mut_ptr().cast(),
@@ -98,6 +101,7 @@ impl Queue {
     }
 
     /// Waits until a frame or an error can be read.
+    #[inline]
     fn wait(&self) -> io::Result<()> {
         let mut polled = [PollFd::new(self.as_fd(), PollFlags::POLLIN)];
         match poll(&mut polled, PollTimeout::NONE) {
@@ -108,12 +112,14 @@ impl Queue {
 }
 
 impl AsFd for Queue {
+    #[inline]
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
     }
 }
 
 /// Whether a read failed only because there was no frame.
+#[inline]
 fn is_empty(error: &io::Error) -> bool {
     [io::ErrorKind::WouldBlock, io::ErrorKind::Interrupted].contains(&error.kind())
 }
