@@ -307,7 +307,7 @@ impl Netlink {
 
     pub(crate) async fn all_links(&self) -> Result<Vec<LinkMessage>, NetlinkError> {
         let links = self.dump(|ask| {
-            // Counters are a third of each link's message.
+            // Nothing reads the counters, and parsing them takes time.
             let mask = vec![LinkExtentMask::SkipStats];
             let all = ask.link().get();
             all.set_filter_mask(AddressFamily::Unspec, mask).execute()
