@@ -76,6 +76,8 @@ const DOCKER_NEEDS: &[(&str, &str)] = &[
     ("dockerd", "docker.io"),
     ("docker", "docker.io"),
     ("docker-compose", "docker-compose"),
+    ("curl", "curl"),
+    ("ping", "iputils-ping"),
     ("containerd", "containerd"),
     ("runc", "runc"),
     ("tini", "tini"),
