@@ -74,6 +74,8 @@ pub(crate) struct MeshConfig {
     pub(crate) mac_gossip: bool,
     /// Whether we answer address resolution requests on the owner's behalf.
     pub(crate) arp_answers: bool,
+    /// Whether containers may get TCP packets of more than 64 KiB.
+    pub(crate) big_tcp: bool,
     pub(crate) targets: Vec<Target>,
     /// Whether the peers of the last run are connected to, too.
     pub(crate) resume: bool,
@@ -298,6 +300,7 @@ pub(crate) fn mesh(args: &LaunchArgs, password: bool) -> Result<MeshConfig, Conf
         mtu: args_mesh.mtu,
         mac_gossip: !args_mesh.no_mac_gossip,
         arp_answers: !args_mesh.no_arp_answers,
+        big_tcp: !args_mesh.no_big_tcp,
         targets: args
             .peers
             .iter()

@@ -243,6 +243,11 @@ fn data_path(page: &mut Page, counters: &Counters) {
             &counters.pieces_repaired,
         ),
         (
+            "big_tcp_packets",
+            "Packets that were delivered to containers in place of several TCP super-frames",
+            &counters.big_tcp_packets,
+        ),
+        (
             "trains_refused",
             "Times datagrams meant for one system call had to be sent one by one",
             &counters.gso_fallbacks,

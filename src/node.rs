@@ -147,6 +147,8 @@ struct Mesh {
     standing: Option<(usize, usize)>,
     /// Connections that ended after they were established.
     terminations: u64,
+    /// The containers' ports that get BIG TCP packets.
+    big_tcp_ports: BTreeSet<String>,
     /// The forwarding snapshot is out of date.
     stale: bool,
 }

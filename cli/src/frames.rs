@@ -108,5 +108,5 @@ fn bridges(report: &Report) -> BTreeSet<String> {
 const NO_BRIDGES: &str = "cannot look at this host's bridges";
 /// Capacity of the frame queue.
 const MOST_FRAMES: usize = 4096;
-/// Large enough for frames that the kernel has coalesced.
-const LONGEST_FRAME: usize = 65_535 + 18;
+/// Large enough for frames that were coalesced.
+const LONGEST_FRAME: usize = weft_net::big_tcp::LIMIT as usize;

@@ -178,6 +178,11 @@ pub struct MeshArgs {
     /// Answer no ARP requests and neighbour solicitations for containers of other hosts
     #[arg(long, env = "WEFT_NO_ARP_ANSWERS", value_parser = FalseyValueParser::new())]
     pub no_arp_answers: bool,
+    /// Deliver no TCP packets of more than 64 KiB to containers
+    ///
+    /// For containers that read their interface with a packet socket, or forward what they receive.
+    #[arg(long, env = "WEFT_NO_BIG_TCP", value_parser = FalseyValueParser::new())]
+    pub no_big_tcp: bool,
     /// Always encrypt, on trusted subnets too
     #[arg(long, env = "WEFT_NO_FASTDP", value_parser = FalseyValueParser::new())]
     pub no_fastdp: bool,

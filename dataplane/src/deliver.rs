@@ -4,7 +4,6 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
-use weft_net::tap::Tap;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::offload::{
     Coalesced, Coalescer, Partial, Segmenter, checksum_place, super_frame_header,
@@ -16,6 +15,7 @@ use weft_wire::{Frame, Network, PeerName};
 
 use super::batch::Batch;
 use super::forwarding::{Egress, Forwarding};
+use super::inject::{Held, Injector};
 use super::{Shared, Sighting, add};
 
 /// Receives after which frames waiting to be coalesced are delivered, however much other traffic arrives.
@@ -31,6 +31,7 @@ pub(super) struct Delivery<'a> {
     network: Network,
     /// Receives through which some of them have waited.
     receives: u32,
+    injector: Injector<'a>,
 }
 
 impl<'a> Delivery<'a> {
@@ -41,6 +42,7 @@ impl<'a> Delivery<'a> {
             coalescer: Coalescer::new(shared.tap.segments_udp()),
             network: Network::DEFAULT,
             receives: 0,
+            injector: Injector::new(shared),
         }
     }
 
@@ -72,7 +74,10 @@ impl<'a> Delivery<'a> {
         match message {
             Message::Unicast(header, frame) => self.unicast(header, frame, forwarding),
             Message::SuperFrame(header, size, frame) => {
-                self.super_frame(header, size, frame, forwarding)
+                if let Some(frame) = self.super_frame(header, size, frame, forwarding)? {
+                    self.injector.inject(header.network, frame, forwarding);
+                }
+                Ok(())
             }
             Message::Flood(header, frame) => self.flood(header, frame, from, forwarding),
             // These messages are never split.
@@ -80,6 +85,25 @@ impl<'a> Delivery<'a> {
                 Err(DropReason::MalformedPacket)
             }
         }
+    }
+
+    /// As [`Delivery::message`], but a super-frame may stay in `held`, to be joined with the next ones. The caller
+    /// releases it before any other message, and at the end of the receive.
+    pub(super) fn message_or_hold<'m>(
+        &mut self,
+        message: Message<'m>,
+        from: PeerName,
+        held: &mut Held<'m>,
+        forwarding: &Forwarding,
+    ) -> Result<(), DropReason> {
+        let Message::SuperFrame(header, size, frame) = message else {
+            self.release(held, forwarding);
+            return self.message(message, from, forwarding);
+        };
+        if let Some(frame) = self.super_frame(header, size, frame, forwarding)? {
+            self.injector.hold(held, header.network, frame, forwarding);
+        }
+        Ok(())
     }
 
     fn unicast(
@@ -115,13 +139,14 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    fn super_frame(
+    /// Relays a super-frame, or returns it if it is for this host.
+    fn super_frame<'m>(
         &mut self,
         header: UnicastHeader,
         size: u16,
-        bytes: &[u8],
+        bytes: &'m [u8],
         forwarding: &Forwarding,
-    ) -> Result<(), DropReason> {
+    ) -> Result<Option<Coalesced<'m>>, DropReason> {
         let malformed = DropReason::MalformedFrame;
         let frame = Frame::new_checked(bytes).map_err(|_| malformed)?;
         let vnet = super_frame_header(bytes, size).ok_or(malformed)?;
@@ -129,17 +154,14 @@ impl<'a> Delivery<'a> {
         match switch::decide_unicast(&header, &frame, &forwarding.view()) {
             Received::Drop(reason) => Err(reason),
             Received::Deliver => {
-                let (network, source) = (header.network, header.source);
-                let tap = self.arrive(&frame, network, source, forwarding)?;
+                self.arrive(&frame, header.network, header.source, forwarding)?;
                 // Frames that came before it are delivered before it.
                 self.flush(forwarding);
-                let coalesced = Coalesced {
+                Ok(Some(Coalesced {
                     header: vnet,
                     frame: bytes,
                     frames: segmenter.frames(),
-                };
-                inject(self.shared, tap, &coalesced);
-                Ok(())
+                }))
             }
             Received::Relay => {
                 let way = forwarding.peer_routes.get(&header.destination);
@@ -149,7 +171,7 @@ impl<'a> Delivery<'a> {
                 let header = UnicastHeader { hops, ..header };
                 self.relay
                     .push_frames(self.shared, egress, header, segmenter);
-                Ok(())
+                Ok(None)
             }
         }
     }
@@ -214,62 +236,44 @@ impl<'a> Delivery<'a> {
         source: PeerName,
         forwarding: &Forwarding,
     ) -> Result<(), DropReason> {
-        let (shared, tap) = (
-            self.shared,
-            self.arrive(frame, network, source, forwarding)?,
-        );
+        self.arrive(frame, network, source, forwarding)?;
         // Frames of different networks must not be coalesced.
         if network != self.network {
             self.flush(forwarding);
             self.network = network;
         }
         self.coalescer.push(frame.bytes(), unfinished, |coalesced| {
-            inject(shared, tap, &coalesced)
+            self.injector.inject(network, coalesced, forwarding)
         });
         Ok(())
     }
 
-    /// Notes the source of a frame from another host and returns its TAP.
-    fn arrive<'t>(
+    /// Notes the source of a frame from another host, unless this host is not in its network.
+    fn arrive(
         &self,
         frame: &Frame<'_>,
         network: Network,
         source: PeerName,
-        forwarding: &'t Forwarding,
-    ) -> Result<&'t Tap, DropReason>
-    where
-        'a: 't,
-    {
+        forwarding: &Forwarding,
+    ) -> Result<(), DropReason> {
         let tap = self.shared.tap_of(network, forwarding);
-        let tap = tap.ok_or(DropReason::UnknownNetwork)?;
+        tap.ok_or(DropReason::UnknownNetwork)?;
         let (mac, at) = (frame.src(), Location::Peer(source));
         if forwarding.macs.is_news(network, mac, at) {
             self.shared.report_mac(Sighting { network, mac, at });
         }
-        Ok(tap)
+        Ok(())
     }
 
     /// Delivers the frames waiting to be coalesced.
     pub(super) fn flush(&mut self, forwarding: &Forwarding) {
-        let shared = self.shared;
-        let tap = shared.tap_of(self.network, forwarding);
-        self.coalescer.flush(|coalesced| match tap {
-            Some(tap) => inject(shared, tap, &coalesced),
-            // The host left the network meanwhile.
-            None => shared
-                .counters
-                .drop(DropReason::UnknownNetwork, coalesced.frames),
-        });
+        self.coalescer
+            .flush(|frame| self.injector.inject(self.network, frame, forwarding));
     }
-}
 
-fn inject(shared: &Shared, tap: &Tap, coalesced: &Coalesced<'_>) {
-    match tap.send(&coalesced.header.emit(), coalesced.frame) {
-        Ok(()) => {
-            add(&shared.counters.frames_injected, coalesced.frames);
-            add(&shared.counters.bytes_injected, coalesced.frame.len());
-        }
-        Err(_) => shared.counters.drop(DropReason::TapFull, coalesced.frames),
+    /// Delivers the super-frames that are held.
+    pub(super) fn release(&mut self, held: &mut Held<'_>, forwarding: &Forwarding) {
+        self.injector.release(held, forwarding);
     }
 }
 

@@ -1,6 +1,6 @@
 //! The forwarding snapshot: built by the control side, immutable for the data-plane threads.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use weft_router::macs::bindings::{BindingView, answer};
 use weft_router::macs::table::MacView;
 use weft_router::session::SendSession;
 use weft_wire::resolution::Answer;
-use weft_wire::{Frame, Network, PeerName};
+use weft_wire::{Frame, MacAddr, Network, PeerName};
 
 use super::activity::Activity;
 
@@ -22,6 +22,9 @@ pub type ByPeer<T> = HashMap<PeerName, T, RandomState>;
 
 /// The TAPs of this host's non-default networks.
 pub type Taps = BTreeMap<Network, Arc<Tap>>;
+
+/// Interfaces of local containers, each with one of its addresses.
+pub type Destinations = HashSet<(Network, MacAddr, Ipv4Addr), RandomState>;
 
 /// Everything needed to send to one neighbour.
 #[derive(Clone)]
@@ -72,6 +75,8 @@ pub struct Forwarding {
     pub sessions: HashMap<ConnId, Arc<Egress>>,
     /// The TAPs of this host's non-default networks; the map is replaced only when they change.
     pub taps: Arc<Taps>,
+    /// Who gets TCP packets of more than 64 KiB. On the way to anybody else the kernel would segment them again.
+    pub big_tcp: Destinations,
 }
 
 /// A loop's handle to the snapshot. Each use checks for a newer one, which is nearly free.
@@ -91,6 +96,7 @@ impl Forwarding {
             neighbours: ByPeer::default(),
             sessions: HashMap::default(),
             taps: Arc::default(),
+            big_tcp: Destinations::default(),
         }
     }
 

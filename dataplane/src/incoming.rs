@@ -27,6 +27,21 @@ pub struct Receiver {
     pub activity: Arc<Activity>,
 }
 
+impl Receiver {
+    /// Joins and opens all datagrams of a packet, one of which has this header.
+    fn open<'m>(
+        &mut self,
+        header: PieceHeader,
+        datagrams: &'m mut [u8],
+    ) -> Result<&'m [u8], DropReason> {
+        let sealed = pieces::join(datagrams, header.piece.size.into());
+        let sealed = sealed.ok_or(DropReason::MalformedPacket)?;
+        let message = self.session.open_sealed(header.packet(), sealed)?;
+        self.activity.note_received();
+        Ok(message)
+    }
+}
+
 /// A session with its reassembly buffers, allocated when the first piece arrives.
 pub(super) struct Incoming {
     pub(super) receiver: Receiver,
@@ -39,17 +54,15 @@ pub(super) struct Incoming {
     reports: LossReports,
 }
 
-/// Datagrams that are part of a packet.
+/// A datagram that is part of a packet.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Piece {
     Data(PieceHeader),
     Parity(ParityHeader),
-    /// All pieces in order, as they arrive unless the path takes them apart. It has the header of the first.
-    All(PieceHeader),
 }
 
 impl Piece {
-    /// What a single datagram is; `None` if it is no piece.
+    /// What a datagram is; `None` if it is no piece.
     pub(super) fn parse(datagram: &[u8]) -> Option<Self> {
         let data = PieceHeader::parse(datagram).map(Self::Data);
         data.or_else(|| ParityHeader::parse(datagram).map(Self::Parity))
@@ -58,7 +71,7 @@ impl Piece {
     /// The header of one of the packet's pieces.
     pub(super) fn header(self) -> PieceHeader {
         match self {
-            Self::Data(header) | Self::All(header) => header,
+            Self::Data(header) => header,
             Self::Parity(parity) => parity.first,
         }
     }
@@ -82,27 +95,37 @@ impl Incoming {
         }
     }
 
-    /// Takes datagrams of a packet; returns the packet's message once it is whole.
-    pub(super) fn push<'a>(
-        &'a mut self,
+    /// Opens a packet in place whose pieces have all come together and in order, as they do unless the path takes them
+    /// apart. `first` is the header of the first.
+    pub(super) fn open<'m>(
+        &mut self,
+        first: PieceHeader,
+        datagrams: &'m mut [u8],
+    ) -> Result<&'m [u8], DropReason> {
+        self.receiver.session.check(first.packet())?;
+        if let Some(packets) = &mut self.packets {
+            packets.give_up_overtaken();
+            packets.note_later();
+        }
+        self.reports.note_packet();
+        let opened = self.receiver.open(first, datagrams);
+        opened.inspect_err(|_| self.forged += 1)
+    }
+
+    /// Takes one datagram of a packet; returns the packet's message once it is whole.
+    pub(super) fn push(
+        &mut self,
         piece: Piece,
-        bytes: &'a mut [u8],
+        bytes: &[u8],
         now: Instant,
-    ) -> Result<Option<&'a [u8]>, DropReason> {
-        let session = &mut self.receiver.session;
-        let (packet, size) = (piece.header().packet(), piece.header().piece.size);
+    ) -> Result<Option<&[u8]>, DropReason> {
         let packets = self
             .packets
             .get_or_insert_with(|| Reassembly::new(now).into());
         packets.give_up_overtaken();
         let whole = match piece {
-            Piece::All(_) => {
-                session.check(packet)?;
-                packets.note_later();
-                Some(bytes)
-            }
             Piece::Data(header) => {
-                session.check(packet)?;
+                self.receiver.session.check(header.packet())?;
                 let whole = packets.push(header.piece, bytes, now);
                 whole.map_err(|_| DropReason::MalformedPacket)?
             }
@@ -115,18 +138,9 @@ impl Incoming {
         let Some(datagrams) = whole else {
             return Ok(None);
         };
-        let sealed = pieces::join(datagrams, size.into()).ok_or(DropReason::MalformedPacket)?;
         self.reports.note_packet();
-        match session.open_sealed(packet, sealed) {
-            Ok(message) => {
-                self.receiver.activity.note_received();
-                Ok(Some(message))
-            }
-            Err(reason) => {
-                self.forged += 1;
-                Err(reason)
-            }
-        }
+        let opened = self.receiver.open(piece.header(), datagrams);
+        opened.map(Some).inspect_err(|_| self.forged += 1)
     }
 
     /// Takes an opened fragment; returns its message once it is whole.
@@ -203,14 +217,11 @@ mod tests {
             opened.extend(incoming.push(piece, datagram, now).unwrap().map(Vec::from));
         }
         assert_eq!(opened, [MESSAGE]);
-        let again = incoming.push(Piece::All(first), &mut all, now);
+        let again = incoming.open(first, &mut all);
         assert_eq!(again, Err(DropReason::Replayed));
         let (all, first) = packet(&session);
-        for expected in [Ok(Some(&MESSAGE[..])), Err(DropReason::Replayed)] {
-            assert_eq!(
-                incoming.push(Piece::All(first), &mut all.clone(), now),
-                expected
-            );
+        for expected in [Ok(&MESSAGE[..]), Err(DropReason::Replayed)] {
+            assert_eq!(incoming.open(first, &mut all.clone()), expected);
         }
     }
 
@@ -223,7 +234,7 @@ mod tests {
         for _ in 0..5 {
             assert!(incoming.take_lost(now).is_none());
             let (mut all, first) = packet(&session);
-            incoming.push(Piece::All(first), &mut all, now).unwrap();
+            incoming.open(first, &mut all).unwrap();
         }
         assert!(
             incoming

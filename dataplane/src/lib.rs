@@ -28,6 +28,7 @@ mod capture;
 mod deliver;
 mod forwarding;
 mod incoming;
+mod inject;
 mod loss;
 mod polling;
 mod priority_boost;
@@ -64,7 +65,7 @@ use weft_wire::packet::{HEADER_LEN, OVERHEAD, ReceiverIndex, TAG_LEN};
 use weft_wire::{MacAddr, Network};
 
 pub use activity::{Activity, GotResponse};
-pub use forwarding::{ByPeer, Egress, Forwarding, PeerRoute, Taps};
+pub use forwarding::{ByPeer, Destinations, Egress, Forwarding, PeerRoute, Taps};
 pub use incoming::Receiver;
 use receivers::Receivers;
 use sources::Sources;
@@ -173,6 +174,8 @@ pub struct Counters {
     pub frames_reassembled: AtomicU64,
     /// Lost pieces that were rebuilt from parity.
     pub pieces_repaired: AtomicU64,
+    /// Packets that were delivered in place of several super-frames.
+    pub big_tcp_packets: AtomicU64,
     /// Bytes of `frames_captured`.
     pub bytes_captured: AtomicU64,
     /// Bytes of `frames_injected`.

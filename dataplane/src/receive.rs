@@ -19,6 +19,7 @@ use weft_wire::packet::Header;
 use super::deliver::Delivery;
 use super::forwarding::{Forwarding, Snapshot};
 use super::incoming::{Incoming, Piece};
+use super::inject::Held;
 use super::polling::Polling;
 use super::receivers::{Lookup, Table};
 use super::{Report, SHORT, Shared, add};
@@ -72,9 +73,11 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket) {
         let comes_alone = waits && is_one_short(inbox.trains());
         // Read the clock once: it is a system call on some machines, and without GRO each datagram is its own batch.
         let now = Instant::now();
-        for (train, datagrams) in inbox.trains() {
-            this.train(train, datagrams, receivers.lookup(), &mut forwarding, now);
+        let mut held = Held::default();
+        for train in inbox.trains() {
+            this.train(train, receivers.lookup(), &mut held, &mut forwarding, now);
         }
+        this.delivery.release(&mut held, forwarding.load());
         let at_once = alone && comes_alone;
         this.delivery.end_receive(at_once, forwarding.load());
         alone = comes_alone;
@@ -88,11 +91,11 @@ fn is_one_short<'a>(mut trains: impl ExactSizeIterator<Item = (Train, &'a mut [u
 }
 
 impl Loop<'_> {
-    fn train(
+    fn train<'m>(
         &mut self,
-        train: Train,
-        datagrams: &mut [u8],
+        (train, datagrams): (Train, &'m mut [u8]),
         mut receivers: Lookup<'_>,
+        held: &mut Held<'m>,
         forwarding: &mut Snapshot<'_>,
         now: Instant,
     ) {
@@ -100,10 +103,23 @@ impl Loop<'_> {
         let size = train.size.max(1);
         let counters = &self.shared.counters;
         add(&counters.datagrams_received, train.len.div_ceil(size));
-        let all = pieces::complete(datagrams, size).map(Piece::All);
-        for bytes in datagrams.chunks_mut(all.map_or(size, |_| train.len)) {
+        let count_drop = |reason| counters.drop(reason, 1);
+        if let Some(first) = pieces::complete(datagrams, size) {
             let forwarding = forwarding.load();
-            let done = match all.or_else(|| Piece::parse(bytes)) {
+            let done = receivers.get(first.receiver).and_then(|incoming| {
+                let opened = incoming.open(first, datagrams);
+                note_loss(self.shared, incoming, forwarding, now);
+                let (message, peer) = (parse(opened?)?, incoming.receiver.peer);
+                accepts(forwarding, peer)?;
+                self.delivery
+                    .message_or_hold(message, peer, held, forwarding)
+            });
+            return done.unwrap_or_else(count_drop);
+        }
+        self.delivery.release(held, forwarding.load());
+        for bytes in datagrams.chunks_mut(size) {
+            let forwarding = forwarding.load();
+            let done = match Piece::parse(bytes) {
                 Some(piece) => receivers.get(piece.header().receiver).and_then(|incoming| {
                     let done = self.piece(incoming, piece, bytes, forwarding, now);
                     note_loss(self.shared, incoming, forwarding, now);
@@ -111,9 +127,7 @@ impl Loop<'_> {
                 }),
                 None => self.datagram(bytes, train, &mut receivers, forwarding, now),
             };
-            if let Err(reason) = done {
-                counters.drop(reason, 1);
-            }
+            done.unwrap_or_else(count_drop);
         }
     }
 
@@ -179,7 +193,7 @@ impl Loop<'_> {
         &mut self,
         incoming: &mut Incoming,
         piece: Piece,
-        bytes: &mut [u8],
+        bytes: &[u8],
         forwarding: &Forwarding,
         now: Instant,
     ) -> Result<(), DropReason> {

@@ -360,6 +360,7 @@ impl Attempt {
         let mac = mac_of(&link).ok_or_else(|| AttachError::NoMac(ifname.clone()))?;
         self.add_routes(link.header.index).await?;
         host.set_note(&host_ifname, &spec.note).await?;
+        host.allow_big_tcp(&host_ifname).await;
         if spec.reflect {
             host.reflect(&host_ifname).await?;
         }

@@ -33,6 +33,7 @@ mod addresses;
 mod arp;
 pub mod attach;
 mod bandwidth;
+pub mod big_tcp;
 pub mod bridge;
 pub mod bridge_link;
 pub mod busy_resources;

@@ -11,6 +11,8 @@ use tokio::time::sleep;
 use tracing::debug;
 
 use crate::Netlink;
+use crate::big_tcp::allows_big_tcp;
+use crate::links::name_of;
 use crate::notices::Notices;
 
 /// Looks at the links whose names have a prefix whenever links come or go.
@@ -34,6 +36,8 @@ pub struct Ports {
     pub there: BTreeSet<String>,
     /// Those that were there at some time since the last call.
     pub seen: BTreeSet<String>,
+    /// Those that pass BIG TCP packets whole.
+    pub big_tcp: BTreeSet<String>,
 }
 
 impl PortWatch {
@@ -103,14 +107,18 @@ async fn note_links(
     state: &Mutex<State>,
 ) -> bool {
     let expected = lock(state).expected;
-    let Ok(links) = netlink.list_links(prefix).await else {
+    let Ok(mut links) = netlink.all_links().await else {
         return true;
     };
+    links.retain(|link| name_of(link).starts_with(prefix));
+    let name = |link| name_of(link).to_owned();
     let mut state = lock(state);
     let is_sound = state.expected == expected;
     if is_sound {
         let news = state.news.get_or_insert_default();
-        news.there = links.into_iter().collect();
+        news.there = links.iter().map(name).collect();
+        let big_tcp = links.iter().filter(|link| allows_big_tcp(link));
+        news.big_tcp = big_tcp.map(name).collect();
         news.seen.extend(news.there.iter().cloned());
         news.there.extend(kept.borrow().iter().cloned());
     }

@@ -176,7 +176,16 @@ impl Tap {
     /// If the device is down or gone, has no room, or the header does not fit the frame.
     #[inline]
     pub fn send(&self, header: &[u8; HEADER_LEN], frame: &[u8]) -> io::Result<()> {
-        let parts = [IoSlice::new(header), IoSlice::new(frame)];
+        self.send_vectored([header, frame])
+    }
+
+    /// As [`Tap::send`], for a header and a frame that are the concatenation of these parts.
+    ///
+    /// # Errors
+    /// As there. A frame of more than 64 KiB also fails before Linux 6.6, and when memory is fragmented.
+    #[inline]
+    pub fn send_vectored<const N: usize>(&self, parts: [&[u8]; N]) -> io::Result<()> {
+        let parts = parts.map(IoSlice::new);
         let queue = self.detached.as_ref().unwrap_or(self.queue());
         (&queue.file).write_vectored(&parts).map(drop)
     }

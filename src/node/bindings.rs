@@ -126,6 +126,9 @@ impl Node {
     pub(super) fn follow_ports(&mut self, now: Instant) {
         if let Some(ports) = self.ports.news() {
             self.keep_bindings_at(&ports, now);
+            if self.config.mesh.big_tcp && ports.big_tcp != self.mesh.big_tcp_ports {
+                (self.mesh.big_tcp_ports, self.mesh.stale) = (ports.big_tcp, true);
+            }
         }
     }
 
@@ -235,6 +238,7 @@ impl Node {
         }
         self.host.count_on(bindings.iter());
         self.persisted.state.bindings = bindings;
+        self.mesh.stale = true;
         self.containers.note_change();
         self.persisted.save();
         registered

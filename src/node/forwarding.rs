@@ -9,8 +9,8 @@ use weft_resolver::AddressNetworks;
 use weft_router::macs::bindings::BindingView;
 use weft_wire::PeerName;
 
-use super::Node;
-use weft_dataplane::{ByPeer, Forwarding, PeerRoute};
+use super::{Node, bindings};
+use weft_dataplane::{ByPeer, Destinations, Forwarding, PeerRoute};
 
 impl Node {
     /// Replaces the data plane's snapshot. Only established neighbours take or get frames.
@@ -54,7 +54,24 @@ impl Node {
             neighbours,
             sessions,
             taps: self.host.taps(),
+            big_tcp: self.big_tcp_destinations(),
         });
+    }
+
+    /// The IPv4 addresses of local containers whose ports allow BIG TCP.
+    fn big_tcp_destinations(&self) -> Destinations {
+        let mut destinations = Destinations::default();
+        let bindings = self.persisted.state.bindings.iter();
+        for binding in bindings.filter(|binding| self.mesh.big_tcp_ports.contains(&binding.port)) {
+            let Some((network, mac)) = bindings::key(&self.networks, binding) else {
+                continue;
+            };
+            destinations.extend(binding.addresses.iter().filter_map(|addr| match addr {
+                IpAddr::V4(addr) => Some((network, mac, *addr)),
+                IpAddr::V6(_) => None,
+            }));
+        }
+        destinations
     }
 
     /// In a sparse mesh, tracks which peers frames are sent to.

@@ -83,6 +83,35 @@ nft add rule inet lossy in udp dport 6783 numgen random mod 500 == 0 drop";
     });
 }
 
+/// Whether the kernel takes TCP packets of more than 64 KiB from a TAP.
+fn has_big_tcp() -> bool {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let mut numbers = release.split(['.', '-']).map(|n| n.parse::<u32>().unwrap());
+    (numbers.next(), numbers.next()) >= (Some(6), Some(6))
+}
+
+#[test]
+fn a_container_gets_big_tcp_packets_unless_that_is_switched_off() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("bigtcp", 2, 1, &[]);
+    lab.ok("host1", &["weft", "stop"]);
+    lab.ok("host1", &["weft", "launch", "--no-big-tcp"]);
+    lab.pings("c1", "c2", SOON * 2);
+    let big = |host| metrics(&lab, host)["weft_big_tcp_packets_total"];
+    // The rate limit holds less than one such packet, so there the kernel segments them.
+    for rate in [&[][..], &["--bandwidth", "50mbit"]] {
+        lab.ok("host2", &[&["weft", "attach", "netns:c2"], rate].concat());
+        let before = big("host2");
+        eventually("super-frames are joined", SOON * 2, || {
+            transfers(&lab, "c1", "c2", "c2", "0.0.0.0:7000");
+            ensure(big("host2") > before || !has_big_tcp(), "not yet")
+        });
+    }
+    assert_eq!(big("host1"), 0);
+}
+
 /// Each connection falls to one of the threads by chance, so a thread that does not work shows among many.
 #[test]
 fn several_threads_carry_all_flows_over_restarts_and_the_loss_of_the_tap() {

@@ -67,6 +67,7 @@ impl Ends {
                 links.set_mtu(end, mtu.into()).await?;
             }
             links.set_no_own_addresses(&self.host).await?;
+            links.allow_big_tcp(&self.host).await;
             links.set_master(&self.host, bridge).await?;
             links.set_up(&self.host).await?;
             expect_addresses(&links, &self.guest, mac, mtu.into(), &pairs(addresses)).await?;

@@ -25,7 +25,7 @@ pub struct Coalescer {
 }
 
 /// A frame or super-frame for the TAP.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Coalesced<'a> {
     /// The header that precedes the frame.
     pub header: VnetHeader,
@@ -214,7 +214,7 @@ impl Run {
                 segments: None,
             };
         }
-        finish_super_frame(frame, &self.layout, self.size)
+        finish_super_frame(frame, self.len, &self.layout, self.size)
     }
 }
 

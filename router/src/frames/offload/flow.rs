@@ -131,11 +131,17 @@ pub(super) fn has_same_headers(one: &[u8], other: &[u8], layout: &Layout) -> boo
         }
 }
 
-/// Writes the lengths and checksums of a super-frame below 64 KiB, whose segments have `size` bytes of payload.
-pub(super) fn finish_super_frame(frame: &mut [u8], layout: &Layout, size: usize) -> VnetHeader {
+/// Writes the lengths and checksums into the headers of a super-frame of `len` bytes, whose segments have `size` bytes of
+/// payload. Only TCP over IPv4 may exceed 64 KiB.
+pub(super) fn finish_super_frame(
+    frame: &mut [u8],
+    len: usize,
+    layout: &Layout,
+    size: usize,
+) -> VnetHeader {
     let transport = layout.transport;
-    finish_network(frame, layout.network, layout.version);
-    let segment = frame.len() - transport;
+    finish_network(frame, len, layout.network, layout.version);
+    let segment = len - transport;
     let (kind, offset) = match (layout.protocol, layout.version) {
         (Protocol::Tcp, Version::V4) => (Kind::Tcp4, TCP_CHECKSUM),
         (Protocol::Tcp, Version::V6) => (Kind::Tcp6, TCP_CHECKSUM),
@@ -175,12 +181,12 @@ fn pseudo_header(frame: &[u8], layout: &Layout, len: usize) -> Option<Sum> {
         Protocol::Tcp => TCP,
         Protocol::Udp => UDP,
     };
-    let len = u16::try_from(len).ok()?;
+    let len = u32::try_from(len).ok()?;
     Some(
         Sum::default()
             .bytes(addresses)
             .word(protocol.into())
-            .word(len),
+            .bytes(&len.to_be_bytes()),
     )
 }
 
@@ -233,10 +239,10 @@ pub(super) fn put(bytes: &mut [u8], at: usize, new: &[u8]) {
     }
 }
 
-/// Writes the length and, for IPv4, the checksum of a packet into its header.
-pub(super) fn finish_network(frame: &mut [u8], network: usize, version: Version) {
-    // Every caller has made sure that it fits in 16 bits.
-    let len = frame.len().saturating_sub(network) as u16;
+/// Writes the length and, for IPv4, the checksum into the IP header of a frame of `len` bytes.
+pub(super) fn finish_network(frame: &mut [u8], len: usize, network: usize, version: Version) {
+    // BIG TCP has zero where the length does not fit.
+    let len = u16::try_from(len.saturating_sub(network)).unwrap_or(0);
     match version {
         Version::V4 => {
             put(frame, network + 2, &len.to_be_bytes());

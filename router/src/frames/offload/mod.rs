@@ -6,6 +6,7 @@
 //! ```
 //!
 //! Before that, [`Resegmenter`] fills up small super-frames of TCP with the segments that wait behind them.
+//! At the other end, [`BigPacket`] joins large ones further.
 //!
 //! A system call, a pass through the bridge and one through TCP cost microseconds regardless of size, so the kernel
 //! hands over up to 64 KiB at once, with checksums left undone, and accepts as much. On the wire there are frames that
@@ -18,15 +19,18 @@
 //! identification of packets that may not be fragmented, which means nothing). Nothing here allocates
 //! per frame, reads a clock or panics, whatever the bytes.
 
+mod big_tcp;
 mod checksum;
 mod coalesce;
 mod flow;
 mod resegment;
 mod segment;
+mod shape;
 mod super_frame;
 #[cfg(test)]
 mod testing;
 
+pub use big_tcp::BigPacket;
 pub use coalesce::{Coalesced, Coalescer};
 pub use flow::checksum_place;
 pub use resegment::{HEADROOM, Resegmenter, TAILROOM, unpadded};

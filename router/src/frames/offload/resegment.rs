@@ -14,11 +14,9 @@
 use weft_wire::message::SUPER_FRAME_LEN;
 use weft_wire::packet::{HEADER_LEN, TAG_LEN};
 
-use super::flow::{
-    Layout, MAX_SUPER_FRAME, PSH, Protocol, TCP_FLAGS, Version, checksum_place, coalescible,
-    finish_super_frame, has_same_headers, is_same_flow, pair, put, quad,
-};
-use super::{VnetHeader, payload_size};
+use super::VnetHeader;
+use super::flow::{Layout, MAX_SUPER_FRAME, PSH, TCP_FLAGS, finish_super_frame, is_same_flow, put};
+use super::shape::Shape;
 use crate::frames::pieces::MAX_GROWTH;
 
 /// Bytes before the frame in a *padded* frame, which can be sealed and cut into pieces where it is.
@@ -58,13 +56,6 @@ struct Slot {
 /// delays a frame.
 #[derive(Debug, Default)]
 struct BulkFlows([Option<u32>; FLOWS]);
-
-/// Where a super-frame's headers are, and the payload of each of its segments.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Shape {
-    layout: Layout,
-    size: usize,
-}
 
 impl Resegmenter {
     /// `segments` says how many frames of a given length make a full super-frame.
@@ -172,7 +163,7 @@ impl Slot {
         };
         if let Some(padded) = self.padded.get_mut(..HEADROOM + len + TAILROOM) {
             let frame = padded.get_mut(HEADROOM..HEADROOM + len).unwrap_or_default();
-            let header = finish_super_frame(frame, &shape.layout, shape.size);
+            let header = finish_super_frame(frame, len, &shape.layout, shape.size);
             sink(header, padded);
         }
     }
@@ -189,9 +180,7 @@ impl Slot {
 
     fn is_continued_by(&self, shape: Shape, frame: &[u8]) -> bool {
         self.held.is_some_and(|(held, len)| {
-            held == shape
-                && has_same_headers(self.frame(), frame, &shape.layout)
-                && shape.numbers(self.frame(), len) == shape.numbers(frame, shape.layout.payload)
+            held == shape && shape.continues(self.frame().get(..len).unwrap_or_default(), frame)
         })
     }
 
@@ -226,50 +215,6 @@ impl Slot {
         put(held, len, frame.get(from..to).unwrap_or_default());
         self.held = Some((shape, len + to - from));
         (len + to - from, to)
-    }
-}
-
-impl Shape {
-    /// `None` unless this is a frame or super-frame of plain TCP data whose checksum is unfinished.
-    fn of(header: VnetHeader, frame: &[u8]) -> Option<Self> {
-        let layout = coalescible(frame, true).filter(|layout| layout.protocol == Protocol::Tcp)?;
-        let size = match header.segments {
-            Some(_) => payload_size(header, frame)?.into(),
-            None if header.checksum == checksum_place(frame) => frame.len() - layout.payload,
-            None => return None,
-        };
-        (size > 0 && layout.payload + size <= MAX_SUPER_FRAME).then_some(Self { layout, size })
-    }
-
-    /// The length of a super-frame with so many segments, within the possible.
-    fn full(self, segments: usize) -> usize {
-        let most = (MAX_SUPER_FRAME - self.layout.payload) / self.size;
-        self.layout.payload + segments.clamp(1, most) * self.size
-    }
-
-    /// Whether a super-frame of this length can take more segments. None may follow a short one.
-    fn may_grow(self, len: usize, full: usize) -> bool {
-        len < full && (len - self.layout.payload) % self.size == 0
-    }
-
-    /// The sequence number at this offset.
-    fn sequence(self, frame: &[u8], at: usize) -> Option<u32> {
-        self.numbers(frame, at).0
-    }
-
-    /// The sequence number and the IPv4 identification of the segment that begins at this offset.
-    fn numbers(self, frame: &[u8], at: usize) -> (Option<u32>, Option<u16>) {
-        let Layout {
-            network, transport, ..
-        } = self.layout;
-        let before = at - self.layout.payload;
-        let sequence = quad(frame, transport + 4);
-        let id = pair(frame, network + 4).filter(|_| self.layout.version == Version::V4);
-        // Both counts are below 64 Ki.
-        (
-            sequence.map(|first| first.wrapping_add(before as u32)),
-            id.map(|first| first.wrapping_add((before / self.size) as u16)),
-        )
     }
 }
 

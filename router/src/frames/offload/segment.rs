@@ -252,7 +252,7 @@ impl Plan {
             let first = pair(frame, at).unwrap_or_default();
             put(out, at, &first.wrapping_add(index as u16).to_be_bytes());
         }
-        finish_network(out, self.network, self.version);
+        finish_network(out, out.len(), self.network, self.version);
         // A part of a segment whose length has 16 bits.
         let len = out.len().saturating_sub(self.transport) as u16;
         match self.protocol {
