@@ -182,8 +182,8 @@ impl Caller {
         Ok(self.client.forget(peers).await?)
     }
 
-    /// Stops the router and waits until it no longer answers. As in Weave Net, a router that is not running gets a note, not
-    /// an error.
+    /// Stops the router and waits until it no longer answers. As in Weave Net, a router that is not running gets a
+    /// note, not an error.
     async fn stop(&mut self) -> Done {
         match self.client.stop().await {
             Err(CallError::NotRunning { .. }) => {

@@ -3,8 +3,10 @@
 //! clap suggests any similar spelling. It would answer `weft restart` with `reset`, which destroys the network, so
 //! destructive commands are never suggested.
 
-use clap::Error;
+use std::ffi::OsString;
+
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Command, Error};
 
 /// Commands that users know from other tools, and their equivalents here.
 const USUAL: [(&[&str], &str); 7] = [
@@ -30,14 +32,35 @@ const USUAL: [(&[&str], &str); 7] = [
 ];
 const DESTRUCTIVE: [&str; 6] = ["reset", "revoke", "rmpeer", "rmrange", "stop", "forget"];
 
-/// An error that names the equivalent of an unknown command, where clap's suggestion would mislead.
-pub(crate) fn for_unknown_command(error: &Error) -> Option<Error> {
+/// An error that names the equivalent of an unknown command, where clap's suggestion would mislead. Within a
+/// group such as `weft policy`, it lists the group's commands.
+pub(crate) fn for_unknown_command(
+    error: &Error,
+    definition: &Command,
+    words: &[OsString],
+) -> Option<Error> {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return None;
     }
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else {
         return None;
     };
+    let before = words
+        .iter()
+        .skip(1)
+        .take_while(|word| *word != typed.as_str());
+    let group = before
+        .filter_map(|word| definition.find_subcommand(word))
+        .find(|group| group.has_subcommands());
+    if let Some(group) = group {
+        let shown = group
+            .get_subcommands()
+            .filter(|command| !command.is_hide_set());
+        let names: Vec<_> = shown.map(Command::get_name).collect();
+        let (group, names) = (group.get_name(), names.join(", "));
+        let text = format!("`weft {group}` has no command `{typed}`, but these: {names}\n");
+        return Some(Error::raw(ErrorKind::InvalidSubcommand, text));
+    }
     let usual = USUAL
         .iter()
         .find(|(names, _)| names.contains(&typed.as_str()));
@@ -72,9 +95,24 @@ mod tests {
     }
 
     fn answer(typed: &str) -> String {
-        let error = Weft::command().try_get_matches_from(["weft", typed]);
-        let error = error.unwrap_err();
-        for_unknown_command(&error).unwrap_or(error).to_string()
+        let words: Vec<_> = ["weft"]
+            .into_iter()
+            .chain(typed.split(' '))
+            .map(OsString::from)
+            .collect();
+        let error = Weft::command().try_get_matches_from(&words).unwrap_err();
+        for_unknown_command(&error, &Weft::command(), &words)
+            .unwrap_or(error)
+            .to_string()
+    }
+
+    #[test]
+    fn within_a_group_its_own_commands_are_named() {
+        let answer = answer("policy delete db");
+        assert!(
+            answer.contains("remove") && !answer.contains("detach"),
+            "{answer}"
+        );
     }
 
     #[test]

@@ -86,8 +86,8 @@ fn parse_with<P: Parser>(
             variables,
             settings,
         }),
-        Err(error) => Err(help(definition, words)
-            .or_else(|| suggestions::for_unknown_command(&error))
+        Err(error) => Err(help(definition.clone(), words)
+            .or_else(|| suggestions::for_unknown_command(&error, &definition, words))
             .unwrap_or_else(|| variables.blame(error))),
     }
 }
