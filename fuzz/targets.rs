@@ -16,7 +16,7 @@ use rand_core::SeedableRng;
 use weft_dns::{Domain, NameTable, Transport, View};
 use weft_gossip::{Entry, Gossip};
 use weft_ipam::{Allocator, Init, RequestId, Saved};
-use weft_router::frames::offload::super_frame_header;
+use weft_router::frames::offload::{BigPacket, Coalesced, super_frame_header};
 use weft_router::frames::pieces;
 use weft_router::session::RecvSession;
 use weft_router::{Config, Event, Identity, Router};
@@ -139,7 +139,7 @@ pub fn message(data: &[u8]) {
         Ok(Message::Unicast(header, frame)) => [&header.emit()[..], frame].concat(),
         Ok(Message::Flood(header, frame)) => [&header.emit()[..], frame].concat(),
         Ok(Message::SuperFrame(header, size, frame)) => {
-            let _ = super_frame_header(frame, size);
+            super_frame(frame, size);
             [&header.emit_super_frame(size)[..], frame].concat()
         }
         Ok(Message::Loss) => LOSS_MESSAGE.to_vec(),
@@ -155,6 +155,23 @@ pub fn message(data: &[u8]) {
         Err(_) => return,
     };
     assert_eq!(again, data);
+}
+
+/// A super-frame that may begin a BIG TCP packet keeps its length there, and does not continue itself.
+fn super_frame(frame: &[u8], size: u16) {
+    let packet = || {
+        let header = super_frame_header(frame, size)?;
+        BigPacket::new(Coalesced {
+            header,
+            frame,
+            frames: 1,
+        })
+    };
+    if let (Some(mut packet), Some(again)) = (packet(), packet()) {
+        assert!(!packet.append(&again));
+        let written = packet.write_with(|slices| slices[1..].concat());
+        assert_eq!(written.len(), frame.len());
+    }
 }
 
 fn message_corpus() -> Vec<Vec<u8>> {
@@ -193,6 +210,18 @@ fn message_corpus() -> Vec<Vec<u8>> {
         .to_vec(),
         [&unicast.emit()[..], &[1; 60]].concat(),
         [&flood.emit()[..], &[2; 60]].concat(),
+        [
+            &unicast.emit_super_frame(20)[..],
+            &[2, 0, 0, 0, 0, 8, 2, 0, 0, 0, 0, 9, 8, 0],
+            &[
+                0x45, 0, 0, 80, 0, 0, 0x40, 0, 64, 6, 0x26, 0x5f, 10, 32, 0, 9, 10, 32, 0, 1,
+            ],
+            &[
+                0, 1, 0, 80, 0, 0, 0, 0, 0, 0, 0, 1, 0x50, 0x10, 1, 0, 0, 0, 0, 0,
+            ],
+            &[4; 40],
+        ]
+        .concat(),
         Heartbeat {
             reply: true,
             stamp: 5,
