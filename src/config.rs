@@ -220,7 +220,7 @@ impl Config {
     pub(crate) fn dns_address(&self) -> Ipv4Addr {
         self.dns
             .as_ref()
-            .map_or(Ipv4Addr::UNSPECIFIED, |dns| dns.address)
+            .map_or(Ipv4Addr::UNSPECIFIED, DnsConfig::address)
     }
 
     /// The configuration for the fast datapath.
@@ -380,14 +380,13 @@ fn dns(args: &LaunchArgs) -> Result<Option<DnsConfig>, ConfigError> {
     let domain = text
         .parse::<Domain>()
         .map_err(|e| ConfigError::Domain(text.clone(), e.to_string()))?;
-    let listen = args.dns.dns_listen_address.0;
-    let IpAddr::V4(address) = listen.ip() else {
-        return Err(ConfigError::DnsAddress(listen.ip()));
+    let listen = match args.dns.dns_listen_address.0 {
+        SocketAddr::V4(listen) => listen,
+        SocketAddr::V6(listen) => return Err(ConfigError::DnsAddress((*listen.ip()).into())),
     };
     Ok(Some(DnsConfig {
         domain,
-        address,
-        listen: vec![listen],
+        listen,
         also_listen: args.dns.dns_also_listen.iter().map(|at| at.0).collect(),
         ttl: args.dns.dns_ttl,
         resolv_conf: args.dns.resolv_conf.clone(),

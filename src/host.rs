@@ -124,7 +124,7 @@ impl Host {
         host.networks.insert(Network::DEFAULT, Place { key, links });
         host.unconfirmed.1 = host.entries(Network::DEFAULT).await;
         if let Some(dns) = &config.dns {
-            host.resolver_address(dns.address, &pools).await?;
+            host.resolver_address(dns.address(), &pools).await?;
         }
         host.expose_again(exposed).await;
         Ok((host, tap))

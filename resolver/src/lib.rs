@@ -19,7 +19,7 @@ mod tcp;
 mod upstream;
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -45,9 +45,7 @@ pub struct DnsConfig {
     /// The domain of container names.
     pub domain: Domain,
     /// The address containers ask, on every host's bridge.
-    pub address: Ipv4Addr,
-    /// That address with its port.
-    pub listen: Vec<SocketAddr>,
+    pub listen: SocketAddrV4,
     /// Addresses that the host has.
     pub also_listen: Vec<SocketAddr>,
     /// How long clients may keep an answer, in seconds.
@@ -56,6 +54,13 @@ pub struct DnsConfig {
     pub resolv_conf: PathBuf,
     /// How long each of them has to reply.
     pub fallback_timeout: Duration,
+}
+
+impl DnsConfig {
+    /// The resolver's address without its port.
+    pub fn address(&self) -> Ipv4Addr {
+        *self.listen.ip()
+    }
 }
 
 /// The running service; it ends when this is dropped.
@@ -70,7 +75,7 @@ impl Resolver {
     /// Starts the resolver, which answers from what `table` holds at each query. Containers reach it once it
     /// knows where they are ([`Resolver::set_reach`]).
     pub fn start(config: DnsConfig, table: Arc<ArcSwap<NameTable>>) -> Result<Self, StartError> {
-        let (listen, also_listen) = (config.listen.clone(), config.also_listen.clone());
+        let (listen, also_listen) = (config.listen, config.also_listen.clone());
         let service = Arc::new(Service::new(config, table)?);
         let (plan, plans) = watch::channel(Plan::default());
         let (findings, found) = watch::channel(Found::default());

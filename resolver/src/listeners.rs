@@ -7,7 +7,7 @@
 //! Invariant: any outside change to a link, an address or a rule is repaired at the next check.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,9 +67,7 @@ pub(super) struct Places {
 struct Means {
     service: Arc<Service>,
     netlink: Netlink,
-    /// The addresses that were asked for, all with this IP.
-    listen: Vec<SocketAddr>,
-    address: Ipv4Addr,
+    listen: SocketAddrV4,
 }
 
 enum Way {
@@ -105,27 +103,20 @@ impl Places {
     /// This host has the address, and it cannot be listened on.
     pub(super) async fn new(
         service: Arc<Service>,
-        listen: Vec<SocketAddr>,
+        listen: SocketAddrV4,
         also_listen: Vec<SocketAddr>,
     ) -> Result<Self, StartError> {
         let netlink = Netlink::new()?;
-        let mut addresses = listen.iter().map(SocketAddr::ip);
-        let address = addresses.find_map(|ip| match ip {
-            IpAddr::V4(ip) => Some(ip),
-            IpAddr::V6(_) => None,
-        });
-        let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED);
         let means = Means {
             service,
             netlink,
             listen,
-            address,
         };
         let way = match means.host_has_address().await? {
             true => means.listen_as_host()?,
             false => Way::Stations(Stations {
                 places: BTreeMap::new(),
-                untracked: Untracked::start(address),
+                untracked: Untracked::start(*listen.ip()),
             }),
         };
         let also = also_listen.into_iter().map(|address| (address, None));
@@ -184,9 +175,8 @@ impl Places {
             Way::Host { bridges, .. } => means.keep_bridges(bridges, reach).await,
         });
         for (address, tasks) in self.also.iter_mut().filter(|(_, tasks)| tasks.is_none()) {
-            let mut listening = JoinSet::new();
-            match means.listen_at(*address, None, &mut listening) {
-                Ok(()) => *tasks = Some(listening),
+            match means.listen_at(*address, None) {
+                Ok(listening) => *tasks = Some(listening),
                 Err(error) => trouble.push(format!("--dns-also-listen {address}: {error}")),
             }
         }
@@ -199,7 +189,7 @@ impl Places {
             let asked: Vec<SocketAddr> = asked.collect();
             let redirection = &mut self.redirection;
             redirection
-                .keep(&means.netlink, means.address, &asked)
+                .keep(&means.netlink, *means.listen.ip(), &asked)
                 .await;
         }
         trouble
@@ -210,41 +200,29 @@ impl Means {
     /// Whether this host itself would take a packet to where we should listen.
     async fn host_has_address(&self) -> Result<bool, NetlinkError> {
         let own = self.netlink.all_addresses().await?;
-        let mut listen = self.listen.iter().map(SocketAddr::ip);
-        Ok(listen.any(|ip| {
-            ip.is_loopback() || ip.is_unspecified() || own.iter().any(|(own, _)| *own == ip)
-        }))
+        let ip = *self.listen.ip();
+        Ok(ip.is_loopback() || ip.is_unspecified() || own.iter().any(|(own, _)| *own == ip))
     }
 
     fn listen_as_host(&self) -> Result<Way, StartError> {
         Ok(Way::Host {
-            _everywhere: self.listen_on(None)?,
+            _everywhere: self.listen_at(self.listen.into(), None)?,
             bridges: BTreeMap::new(),
         })
     }
 
     /// Listens at an address of this host, for what comes in by one bridge or by any link.
-    fn listen_on(
-        &self,
-        bridge: Option<(&String, &Arc<NetworkKey>)>,
-    ) -> Result<JoinSet<()>, StartError> {
-        let mut tasks = JoinSet::new();
-        for address in &self.listen {
-            self.listen_at(*address, bridge, &mut tasks)?;
-        }
-        Ok(tasks)
-    }
-
     fn listen_at(
         &self,
         address: SocketAddr,
         bridge: Option<(&String, &Arc<NetworkKey>)>,
-        tasks: &mut JoinSet<()>,
-    ) -> Result<(), StartError> {
+    ) -> Result<JoinSet<()>, StartError> {
         let sockets = Sockets::open(address, bridge.map(|(link, _)| link.as_str()))?;
         let network = bridge.map(|(_, network)| network.clone());
-        let served = self.service.serve(sockets, network, tasks);
-        served.map_err(StartError::Thread)
+        let mut tasks = JoinSet::new();
+        let served = self.service.serve(sockets, network, &mut tasks);
+        served.map_err(StartError::Thread)?;
+        Ok(tasks)
     }
 
     async fn keep_bridges(
@@ -267,7 +245,7 @@ impl Means {
         bridges.retain(|index, _| there.contains_key(index));
         for (index, bridge) in there {
             if let btree_map::Entry::Vacant(place) = bridges.entry(index) {
-                match self.listen_on(Some(bridge)) {
+                match self.listen_at(self.listen.into(), Some(bridge)) {
                     Ok(tasks) => drop(place.insert(tasks)),
                     Err(error) => trouble.push(error.to_string()),
                 }
@@ -279,7 +257,7 @@ impl Means {
     /// Keeps the address on the bridges, and the routes for replies.
     async fn keep_address(&self, reach: &Reach) -> Result<(), BridgeError> {
         let bridges: Vec<&str> = reach.bridges.keys().map(String::as_str).collect();
-        let addr = self.address;
+        let addr = *self.listen.ip();
         if bridges.is_empty() || addr.is_unspecified() || addr.is_loopback() {
             return Ok(());
         }
@@ -315,9 +293,8 @@ impl Means {
     /// Creates and serves a station. Containers cannot specify a port, so it always listens on the standard one,
     /// whatever else is configured.
     async fn open(&self, side: Side, network: Origin, mac: MacAddr) -> anyhow::Result<Place> {
-        let addr = self.address;
-        let ports = self.listen.iter().map(SocketAddr::port).chain([PORT]);
-        let ports: BTreeSet<u16> = ports.collect();
+        let addr = *self.listen.ip();
+        let ports = BTreeSet::from([self.listen.port(), PORT]);
         let sockets = move || {
             let sockets = ports
                 .iter()

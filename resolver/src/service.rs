@@ -50,7 +50,7 @@ impl Service {
     ) -> Result<Self, StartError> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(StartError::Randomness)?;
-        let own = [config.listen, config.also_listen].concat();
+        let own = [vec![config.listen.into()], config.also_listen].concat();
         Ok(Self {
             table,
             address_networks: ArcSwap::default(),

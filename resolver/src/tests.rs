@@ -477,9 +477,11 @@ fn add(table: &mut NameTable, name: &str, last: u8) {
 
 fn config(address: SocketAddr, resolv_conf: PathBuf, fallback_timeout: Duration) -> DnsConfig {
     let domain = "weft.local".parse().unwrap();
+    let SocketAddr::V4(listen) = address else {
+        panic!("{address} is not IPv4");
+    };
     DnsConfig {
-        address: Ipv4Addr::LOCALHOST,
-        listen: vec![address],
+        listen,
         also_listen: Vec::new(),
         domain,
         ttl: 1,

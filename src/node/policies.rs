@@ -160,7 +160,7 @@ impl Node {
     /// The addresses by which containers talk to this host itself.
     fn own_addresses(&self) -> Vec<IpAddr> {
         let exposed = self.persisted.state.exposed_addresses();
-        let resolver = self.config.dns.iter().map(|dns| dns.address.into());
+        let resolver = self.config.dns.iter().map(|dns| dns.address().into());
         let gateways = self.gateways.own_addresses();
         exposed.chain(resolver).chain(gateways).collect()
     }

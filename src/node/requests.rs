@@ -373,8 +373,8 @@ impl Node {
     /// Why an address cannot be held, if so: it identifies no single host, or it is the resolver's on every host.
     fn never_a_holders(&self, addr: IpAddr) -> Option<Failure> {
         let is_broadcast = matches!(addr, IpAddr::V4(addr) if addr.is_broadcast());
-        let dns = self.config.dns.iter().flat_map(|dns| &dns.listen);
-        let what = if dns.into_iter().any(|at| at.ip() == addr) {
+        let dns = self.config.dns.as_ref();
+        let what = if dns.is_some_and(|dns| dns.address() == addr) {
             "the address of the resolver"
         } else if addr.is_loopback() {
             "a loopback address"

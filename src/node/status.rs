@@ -74,7 +74,7 @@ impl Node {
             bridge: self.config.host.bridge.clone(),
             mtu: self.config.mesh.mtu,
             fast: self.config.fast_datapath().off.is_none(),
-            dns: self.config.dns.as_ref().map(|dns| dns.address),
+            dns: self.config.dns.as_ref().map(|dns| dns.address()),
             domain: self.config.dns.as_ref().map(|dns| dns.domain.to_string()),
             default_subnet: subnets.next(),
             default_subnet6: subnets.next(),
@@ -278,7 +278,7 @@ impl Node {
         let resolver = self.names.resolver.as_ref();
         Some(out::Dns {
             domain: dns.domain.to_string(),
-            addresses: dns.listen.clone(),
+            addresses: vec![dns.listen.into()],
             upstream: resolver.map(Resolver::upstream).unwrap_or_default(),
             ttl: dns.ttl,
             entries: entries.collect(),
