@@ -100,12 +100,12 @@ impl Router {
         }
         // Looped, expired and unroutable messages are dropped: a sender that waits for a reply
         // needs a deadline anyway.
-        if let Some(onward) = self.onward(from, routed.source, routed.destination) {
-            if let Some(hops) = routed.hops.checked_sub(1) {
-                if self.has_room(onward, routed.body.len(), now) {
-                    self.send_control(onward, &Control::Routed(Routed { hops, ..routed }), now);
-                }
-            }
+        let onward = self.onward(from, routed.source, routed.destination);
+        let (Some(onward), Some(hops)) = (onward, routed.hops.checked_sub(1)) else {
+            return;
+        };
+        if self.has_room(onward, routed.body.len(), now) {
+            self.send_control(onward, &Control::Routed(Routed { hops, ..routed }), now);
         }
     }
 
