@@ -19,8 +19,7 @@ fn containers_are_attached_listed_and_detached() {
         panic!("not a line of target, MAC, address: {listed}");
     };
     assert!(target.ends_with("c1"), "{listed}");
-    let own_mac = lab.ok("c1", &["cat", "/sys/class/net/ethwe/address"]);
-    assert_eq!(own_mac.trim(), mac);
+    assert_eq!(lab.mac("c1").to_string(), mac);
     assert_eq!(mtu(&lab, "c1"), "1376");
     let all = lab.ok("host1", &["weft", "ps"]);
     assert_eq!(all.lines().count(), 3, "the host, c1 and c2: {all}");

@@ -19,17 +19,15 @@ fn a_frame_with_the_mac_of_another_hosts_container_does_not_take_its_traffic_ove
         return;
     }
     let lab = Lab::up("steal", 2, 2, &[]);
-    let mac = lab.ok("c3", &["cat", "/sys/class/net/ethwe/address"]);
+    let mac = lab.mac("c3");
     lab.pings("c1", "c3", SOON);
     eventually("host1 knows whose it is", SOON, || {
         let macs = lab.report("host1").router.macs;
-        let mut known = macs
-            .iter()
-            .filter(|known| known.mac.to_string() == mac.trim());
+        let mut known = macs.iter().filter(|known| known.mac == mac);
         let registered = known.any(|known| known.known == Known::Registered);
         ensure(registered, format!("{macs:?}"))
     });
-    lab.task("c2", &["frames-as", "ethwe", mac.trim(), "3", "10"]);
+    lab.task("c2", &["frames-as", "ethwe", &mac.to_string(), "3", "10"]);
     let printed = lab.ok("c1", &["weft", "lab", "ping", "--count", "10", "c3"]);
     assert!(printed.contains("10/10 answers"), "{printed}");
 }

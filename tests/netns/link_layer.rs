@@ -98,14 +98,14 @@ fn a_router_knows_the_addresses_behind_each_peer() {
         return;
     }
     let lab = Lab::up("macs", 2, 1, &[]);
-    let mac = lab.ok("c2", &["cat", "/sys/class/net/ethwe/address"]);
+    let mac = lab.mac("c2");
     eventually("host1 learns where c2 is", SOON, || {
         let report = lab.report("host1");
         let found = report
             .router
             .macs
             .iter()
-            .any(|entry| entry.mac.to_string() == mac.trim() && entry.nickname == "host2");
+            .any(|entry| entry.mac == mac && entry.nickname == "host2");
         ensure(found, format!("no {mac} in {:?}", report.router.macs))
     });
 }

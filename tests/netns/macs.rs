@@ -299,9 +299,8 @@ struct Container {
 
 impl Container {
     fn with(lab: &Lab, place: &str, addr: &str) -> Self {
-        let mac = lab.ok(place, &["cat", "/sys/class/net/ethwe/address"]);
         Self {
-            mac: mac.trim().parse().unwrap(),
+            mac: lab.mac(place),
             addr: addr.to_owned(),
         }
     }
@@ -375,13 +374,13 @@ fn a_bridge_does_not_forget_a_container_that_is_silent() {
         return;
     }
     let lab = Lab::up("silent", 1, 1, &[]);
-    let mac = lab.ok("c1", &["cat", "/sys/class/net/ethwe/address"]);
+    let mac = lab.mac("c1").to_string();
     // As it is with one that an earlier release attached.
     let forget = "port=$(basename /sys/class/net/weftpl*); bridge fdb del $0 dev $port master";
-    lab.ok("host1", &["sh", "-ec", forget, mac.trim()]);
+    lab.ok("host1", &["sh", "-ec", forget, &mac]);
     eventually("it is kept at its port", SOON * 2, || {
         let shown = lab.ok("host1", &["bridge", "fdb", "show", "br", "weft"]);
-        let mut entries = shown.lines().filter(|line| line.starts_with(mac.trim()));
+        let mut entries = shown.lines().filter(|line| line.starts_with(&mac));
         let is_kept = entries.any(|line| line.contains("weftpl") && line.contains("static"));
         ensure(is_kept, shown)
     });

@@ -212,10 +212,9 @@ fn no_frame_of_the_resolver_leaves_its_host() {
     }
     claims.end();
     capture.end();
-    let octets = |mac: &str| mac.trim().parse::<MacAddr>().unwrap().to_bytes();
     let has = |frame: &[u8], bytes: &[u8]| frame.windows(bytes.len()).any(|part| part == bytes);
-    let resolver = octets(&mac(&lab, "c1"));
-    let c1 = octets(&lab.ok("c1", &["cat", "/sys/class/net/ethwe/address"]));
+    let resolver = mac(&lab, "c1").parse::<MacAddr>().unwrap().to_bytes();
+    let c1 = lab.mac("c1").to_bytes();
     let captured = fs::read(path).unwrap();
     let mut frames = read_capture(&captured);
     assert_eq!(frames.iter().find(|frame| has(frame, &resolver)), None);

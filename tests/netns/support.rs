@@ -14,6 +14,7 @@ use std::{env, process, thread};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 use weft_api::report::{Connection, Reach, Report};
+use weft_wire::MacAddr;
 
 use super::helper::{MARK, TASK};
 
@@ -249,6 +250,13 @@ impl Lab {
     #[track_caller]
     pub(crate) fn report(&self, host: &str) -> Report {
         serde_json::from_str(&self.ok(host, &["weft", "report"])).unwrap()
+    }
+
+    /// The MAC of a container's interface, as its kernel has it.
+    #[track_caller]
+    pub(crate) fn mac(&self, container: &str) -> MacAddr {
+        let address = self.ok(container, &["cat", "/sys/class/net/ethwe/address"]);
+        address.trim().parse().unwrap()
     }
 
     /// One echo from one place to another, which must be answered within a second.
