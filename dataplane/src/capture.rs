@@ -10,12 +10,15 @@ use weft_net::priority;
 use weft_net::tap::{HEADER_LEN, Queue, Tap, is_gone};
 use weft_net::taps::Taps;
 use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::offload::{HEADROOM, Resegmenter, TAILROOM, VnetHeader};
+use weft_router::frames::offload::{
+    HEADROOM, Resegmenter, Segmenter, TAILROOM, VnetHeader, unpadded,
+};
 use weft_wire::Network;
 
 use super::forwarding::{Forwarding, Snapshot};
 use super::priority_boost::PriorityBoost;
 use super::send::Sender;
+use super::standing_queue::StandingQueue;
 use super::{BUFFER, SHORT, Shared};
 
 /// Reads after which a partial batch is flushed, however busy the TAP is with other traffic.
@@ -35,6 +38,7 @@ struct Loop<'a> {
     /// Whether the last frame came alone.
     alone: bool,
     boost: PriorityBoost,
+    standing_queue: StandingQueue,
     /// Whether a failure to reattach to a TAP has been logged.
     without_tap: bool,
 }
@@ -132,6 +136,7 @@ impl<'a> Loop<'a> {
             sender: Sender::new(shared),
             alone: false,
             boost: PriorityBoost::default(),
+            standing_queue: StandingQueue::default(),
             without_tap: false,
         }
     }
@@ -209,9 +214,11 @@ impl<'a> Loop<'a> {
             read = queue.recv_now(room(buffer));
         }
         let is_empty = reads < MAX_READS;
-        match is_empty {
-            true => self.flush(forwarding.load(), from),
-            false => self.sender.flush(),
+        if is_empty {
+            self.standing_queue.note_empty();
+            self.flush(forwarding.load(), from);
+        } else {
+            self.sender.flush();
         }
         if let Some(first) = self.boost.note(reads, long, is_empty) {
             hurry(first);
@@ -240,6 +247,11 @@ impl<'a> Loop<'a> {
         let (Some(header), Some(padded)) = (header, padded) else {
             return self.shared.counters.drop(DropReason::MalformedFrame, 1);
         };
+        let frame = unpadded(padded);
+        if self.standing_queue.drops(header, frame) {
+            let frames = Segmenter::new(header, frame).map_or(1, |segments| segments.frames());
+            return self.shared.counters.drop(DropReason::Congestion, frames);
+        }
         self.resegmenter.push(header, padded, |header, padded| {
             self.sender.send(forwarding, from, header, padded)
         });

@@ -36,6 +36,7 @@ mod receive;
 mod receivers;
 mod send;
 mod sources;
+mod standing_queue;
 #[cfg(test)]
 mod tests;
 

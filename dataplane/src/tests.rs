@@ -10,6 +10,8 @@ use weft_net::Netlink;
 use weft_net::bridge::{BridgeConfig, enslave_tap, ensure_bridge};
 use weft_net::netns::{NetNs, run_in};
 use weft_net::tap::{HEADER_LEN, Tap};
+use weft_router::frames::drop_reason::DropReason;
+use weft_router::frames::offload::super_frame_header;
 use weft_wire::{MacAddr, Network, PeerName};
 
 use super::{DataPlane, Forwarding, Taps};
@@ -23,19 +25,8 @@ fn frames_are_captured_at_once_the_older_way_too() {
         let taps = ["weft-tap", "blue-tap"].map(|name| Tap::attach(name).unwrap());
         let [tap, blue] = taps.map(|tap| tap.older_way().unwrap());
         let senders = ["one", "two"].map(|name| Tap::attach(name).unwrap());
-        for (bridge, ports) in [("weft", ["weft-tap", "one"]), ("blue", ["blue-tap", "two"])] {
-            let (name, mac) = (bridge.to_owned(), MacAddr::from_bytes([2, 0, 0, 0, 0, 9]));
-            let config = BridgeConfig {
-                name,
-                mac,
-                mtu: 1376,
-            };
-            ensure_bridge(&netlink, &config).await.unwrap();
-            let [port, sender] = ports;
-            enslave_tap(&netlink, port, bridge).await.unwrap();
-            netlink.set_master(sender, bridge).await.unwrap();
-            netlink.set_up(sender).await.unwrap();
-        }
+        bridge(&netlink, "weft", ["weft-tap", "one"]).await;
+        bridge(&netlink, "blue", ["blue-tap", "two"]).await;
         let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
         let mut first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
         let number = Network::from_bytes([0, 0, 7]);
@@ -61,6 +52,59 @@ fn frames_are_captured_at_once_the_older_way_too() {
             }
         }
     });
+}
+
+#[test]
+fn two_flows_that_fill_the_queue_lose_one_super_frame() {
+    const SUPER_FRAMES: u64 = 200;
+    const SEGMENTS: u64 = 60;
+    in_namespace(async |netlink| {
+        let [tap, sender] = ["weft-tap", "sender"].map(|name| Tap::attach(name).unwrap());
+        bridge(&netlink, "weft", ["weft-tap", "sender"]).await;
+        // TCP over IPv6, with a thousand bytes in each segment.
+        let mut frame = vec![
+            2, 0, 0, 0, 0, 8, 2, 0, 0, 0, 0, 5, 0x86, 0xdd, 0x60, 0, 0, 0,
+        ];
+        frame.extend((20 + 1000 * SEGMENTS as u16).to_be_bytes());
+        frame.extend([6, 64].iter().chain(&[0xfd; 32]));
+        frame.extend([0, 0, 0, 80, 0, 0, 0, 0, 0, 0, 0, 1, 0x50, 0x10, 1, 0]);
+        frame.resize(14 + 40 + 20 + 1000 * SEGMENTS as usize, 0);
+        let header = super_frame_header(&frame, 1000).unwrap().emit();
+        // 12 MB wait before the loops start.
+        for number in 0..SUPER_FRAMES {
+            frame[14 + 40 + 1] = (number % 2) as u8;
+            sender.send(&header, &frame).unwrap();
+        }
+        let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
+        let first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (data, _reports) = DataPlane::start(tap, socket, first, 0).unwrap();
+
+        let captured = || data.counters().frames_captured.load(Ordering::Relaxed);
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while captured() < (SUPER_FRAMES - 1) * SEGMENTS {
+            assert!(Instant::now() < deadline, "{} captured", captured());
+            thread::sleep(Duration::from_millis(1));
+        }
+        let drops: Vec<_> = data.counters().drops().collect();
+        assert!(
+            drops.contains(&(DropReason::Congestion, SEGMENTS)),
+            "{drops:?}"
+        );
+    });
+}
+
+/// Creates a bridge with the router's TAP and one to send from.
+async fn bridge(netlink: &Netlink, name: &str, [tap, sender]: [&str; 2]) {
+    let config = BridgeConfig {
+        name: name.to_owned(),
+        mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 9]),
+        mtu: 1376,
+    };
+    ensure_bridge(netlink, &config).await.unwrap();
+    enslave_tap(netlink, tap, name).await.unwrap();
+    netlink.set_master(sender, name).await.unwrap();
+    netlink.set_up(sender).await.unwrap();
 }
 
 /// What this very program does when it is run for the test below.
