@@ -175,7 +175,7 @@ fn where_rules_cannot_be_what_policies_select_stays_off_the_network() {
     );
     let why = refused.failure(1);
     assert!(
-        why.contains("cannot attach a container that policies select"),
+        why.contains("cannot attach a container until its labels are stored"),
         "{why}"
     );
     assert!(why.contains("no such thing in this kernel"), "{why}");

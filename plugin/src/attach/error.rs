@@ -34,8 +34,8 @@ pub enum AttachError {
     /// The router refused, or is not running.
     #[error("{0}")]
     Call(#[from] CallError),
-    /// The policies that select it could not be enforced first.
-    #[error("cannot attach a container that policies select: {0}")]
+    /// Its labels could not be stored, or the policies that select it could not be enforced.
+    #[error("cannot attach a container until its labels are stored and any policies apply: {0}")]
     Policies(#[source] CallError),
     /// Its interface takes its labels from Docker.
     #[error(
