@@ -4,7 +4,6 @@
 //! identified by its command line. A process is identified by its pid *and* its start time, so that a reused pid is
 //! never mistaken for ours.
 
-use std::collections::BTreeMap;
 use std::fs;
 
 use weft_net::process::{pids, stat_field};
@@ -19,32 +18,25 @@ pub(crate) fn started(pid: u32) -> Option<u64> {
         .map(|stat| stat.started)
 }
 
-/// The process that holds a place, among the descendants of a lab's PID 1.
+/// The process that holds a place in the lab with this PID 1.
 pub(crate) fn holder(root: u32, place: Place) -> Option<u32> {
-    if place == Place::Lan {
-        return Some(root);
-    }
-    // Nearest first, so that a command run inside a place cannot be found before a holder.
-    descendants(root).into_iter().find(|pid| {
+    // The exact generation tells it from the same place of a lab within the lab.
+    let generations = match place {
+        Place::Lan => return Some(root),
+        Place::Host(_) => 1,
+        Place::Container(_) => 2,
+    };
+    let holds = |pid| {
         fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| spawn_place::holds(&line, place))
-    })
+    };
+    // It was started soon after the root, so few processes are read before it, however many the machine runs.
+    let (later, earlier): (Vec<_>, Vec<_>) = pids().partition(|pid| *pid > root);
+    let mut all = later.into_iter().chain(earlier);
+    all.find(|pid| ancestor(*pid, generations) == Some(root) && holds(*pid))
 }
 
-fn descendants(root: u32) -> Vec<u32> {
-    let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-    for pid in pids() {
-        if let Some(stat) = stat(pid) {
-            children.entry(stat.parent).or_default().push(pid);
-        }
-    }
-    let mut found = vec![root];
-    let mut at = 0;
-    while let Some(pid) = found.get(at).copied() {
-        at += 1;
-        // The table is read while it changes, so it could hold a cycle; removing each entry ends that.
-        found.extend(children.remove(&pid).unwrap_or_default());
-    }
-    found
+fn ancestor(pid: u32, generations: u8) -> Option<u32> {
+    (0..generations).try_fold(pid, |pid, _| stat(pid).map(|stat| stat.parent))
 }
 
 struct Stat {
@@ -109,11 +101,11 @@ mod tests {
     }
 
     #[test]
-    fn we_run_and_are_our_own_first_descendant() {
+    fn we_run_and_descend_from_our_parent() {
         let us = std::process::id();
         assert!(started(us).is_some());
-        assert_eq!(descendants(us).first(), Some(&us));
-        assert!(descendants(1).contains(&us) || us == 1);
+        assert_eq!(ancestor(us, 1), Some(std::os::unix::process::parent_id()));
+        assert_eq!(ancestor(us, u8::MAX), None);
     }
 
     #[test]
