@@ -60,7 +60,7 @@ fn parse_with<P: Parser>(
     file: impl FnOnce() -> anyhow::Result<ConfigFile>,
 ) -> Result<ParsedCommand<P>, Error> {
     let mut variables = Variables::default();
-    let definition = examples::add(P::command());
+    let definition = only_named(P::command(), words);
     let clean = match lenient(definition.clone()).try_get_matches_from(words) {
         Ok(matches) => {
             let file = config_file(&definition, &matches, file)?;
@@ -69,27 +69,46 @@ fn parse_with<P: Parser>(
         // Let the strict parser report the error.
         Err(_) => None,
     };
-    let matches = match clean {
-        Some(clean) => {
-            let clean = words.first().cloned().into_iter().chain(clean);
-            strict(definition.clone(), &|_| false).try_get_matches_from(clean)
-        }
-        None => strict(definition.clone(), &counts).try_get_matches_from(words),
-    };
-    let parsed = matches.and_then(|mut matches| {
-        let settings = settings::all(&definition, &matches, &variables);
+    let parse_strictly = |definition: &Command| {
+        let mut matches = match &clean {
+            Some(clean) => strict(definition.clone(), &|_| false)
+                .try_get_matches_from(words.first().into_iter().chain(clean)),
+            None => strict(definition.clone(), &counts).try_get_matches_from(words),
+        }?;
+        let settings = settings::all(definition, &matches, &variables);
         P::from_arg_matches_mut(&mut matches).map(|parsed| (parsed, settings))
-    });
-    match parsed {
-        Ok((parsed, settings)) => Ok(ParsedCommand {
-            parsed,
-            variables,
-            settings,
-        }),
-        Err(error) => Err(help(definition.clone(), words)
-            .or_else(|| suggestions::for_unknown_command(&error, &definition, words))
-            .unwrap_or_else(|| variables.blame(error))),
-    }
+    };
+    let (parsed, settings) = parse_strictly(&definition).or_else(|_| {
+        // Help and suggestions speak of the other commands too.
+        let definition = examples::add(P::command());
+        parse_strictly(&definition).map_err(|error| {
+            help(definition.clone(), words)
+                .or_else(|| suggestions::for_unknown_command(&error, &definition, words))
+                .unwrap_or_else(|| variables.blame(error))
+        })
+    })?;
+    Ok(ParsedCommand {
+        parsed,
+        variables,
+        settings,
+    })
+}
+
+/// The definition with an empty command in place of each that the words do not name. Copying and adapting all of them
+/// would take most of a short command's time.
+fn only_named(command: Command, words: &[OsString]) -> Command {
+    let is_named = |name: &str| words.iter().any(|word| word == name);
+    command.mut_subcommands(|sub| {
+        let name = sub.get_name();
+        // `reset` reads the settings of `launch`.
+        let is_needed = is_named(name)
+            || sub.get_all_aliases().any(is_named)
+            || (name == LAUNCH && is_named(RESET));
+        match is_needed {
+            true => only_named(sub, words),
+            false => Command::new(name.to_owned()),
+        }
+    })
 }
 
 /// The configuration file; it applies to `weft launch`, and to `weft reset`, which must find what `launch` created.
