@@ -7,19 +7,18 @@ use std::time::{Duration, Instant};
 
 use weft_net::datagrams::frames_per_train;
 use weft_net::priority;
-use weft_net::tap::{HEADER_LEN, Queue, Tap, is_gone};
+use weft_net::tap::{Queue, Tap, is_gone};
 use weft_net::taps::Taps;
 use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::offload::{
-    HEADROOM, Resegmenter, Segmenter, TAILROOM, VnetHeader, unpadded,
-};
+use weft_router::frames::offload::{Resegmenter, Segmenter, unpadded};
 use weft_wire::Network;
 
 use super::forwarding::{Forwarding, Snapshot};
+use super::frame_buffer::FrameBuffer;
 use super::priority_boost::PriorityBoost;
 use super::send::Sender;
 use super::standing_queue::StandingQueue;
-use super::{BUFFER, SHORT, Shared};
+use super::{SHORT, Shared};
 
 /// Reads after which a partial batch is flushed, however busy the TAP is with other traffic.
 const MAX_READS: u32 = 64;
@@ -48,16 +47,19 @@ pub(super) fn run(shared: &Shared, number: usize) {
     let Some(queue) = shared.tap.queues().get(number) else {
         return;
     };
-    let mut buffer = vec![0; BUFFER + TAILROOM];
+    let mut buffer = FrameBuffer::new();
     let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
     let mut this = Loop::new(shared);
     loop {
         let read = match this.resegmenter.is_waiting() {
-            true => queue.recv_now(room(&mut buffer)),
-            false => queue.recv(room(&mut buffer)).map(Some),
+            true => queue.recv_now(buffer.room()),
+            false => queue.recv(buffer.room()).map(Some),
         };
         let from = (Network::DEFAULT, &shared.tap);
+        let is_short = matches!(read, Ok(Some(len)) if len < SHORT);
         match this.burst(from, queue, read, &mut buffer, &mut forwarding) {
+            // After a frame that came alone, nothing is left unsent.
+            Ok(()) if is_short && this.alone => lend(shared, number),
             Ok(()) => {}
             // One thread reattaches on behalf of all.
             Err(error) if is_gone(&error) && number == 0 => {
@@ -74,7 +76,7 @@ pub(super) fn run(shared: &Shared, number: usize) {
 
 /// Serves all other networks, as they come and go.
 pub(super) fn run_further(shared: &Shared) {
-    let mut buffer = vec![0; BUFFER + TAILROOM];
+    let mut buffer = FrameBuffer::new();
     let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
     let mut this = Loop::new(shared);
     // Networks whose TAPs cannot be read at present, and whether these were removed.
@@ -99,12 +101,13 @@ pub(super) fn run_further(shared: &Shared) {
     }
 }
 
-/// The part of the buffer that a frame is read into.
-fn room(buffer: &mut [u8]) -> &mut [u8] {
-    let end = buffer.len() - TAILROOM;
-    buffer
-        .get_mut(HEADROOM - HEADER_LEN..end)
-        .unwrap_or_default()
+/// Lends a queue if a receive thread asks for one, and waits until it is returned.
+fn lend(shared: &Shared, queue: usize) {
+    for handover in &shared.handovers {
+        if handover.lend(queue) {
+            return;
+        }
+    }
 }
 
 /// Raises the priority of this thread, or restores it.
@@ -164,7 +167,7 @@ impl<'a> Loop<'a> {
         &mut self,
         networks: &[(Network, &Tap)],
         until: Option<Instant>,
-        buffer: &mut [u8],
+        buffer: &mut FrameBuffer,
         forwarding: &mut Snapshot<'_>,
     ) -> Ended {
         let taps = networks.iter().map(|(_, tap)| *tap);
@@ -173,7 +176,7 @@ impl<'a> Loop<'a> {
             let woken = taps.wait(until);
             for (_, from) in taps.ready().zip(networks).filter(|(ready, _)| *ready) {
                 let queue = from.1.queue();
-                let read = queue.recv_now(room(buffer));
+                let read = queue.recv_now(buffer.room());
                 let done = self.burst(*from, queue, read, buffer, forwarding);
                 self.flush(forwarding.load(), *from);
                 if let Err(error) = done {
@@ -196,7 +199,7 @@ impl<'a> Loop<'a> {
         from: (Network, &Tap),
         queue: &Queue,
         mut read: io::Result<Option<usize>>,
-        buffer: &mut [u8],
+        buffer: &mut FrameBuffer,
         forwarding: &mut Snapshot<'_>,
     ) -> io::Result<()> {
         let (mut reads, mut long) = (0, 0);
@@ -211,7 +214,7 @@ impl<'a> Loop<'a> {
             if reads == MAX_READS {
                 break;
             }
-            read = queue.recv_now(room(buffer));
+            read = queue.recv_now(buffer.room());
         }
         let is_empty = reads < MAX_READS;
         if is_empty {
@@ -238,14 +241,11 @@ impl<'a> Loop<'a> {
         &mut self,
         forwarding: &Forwarding,
         from: (Network, &Tap),
-        buffer: &mut [u8],
+        buffer: &mut FrameBuffer,
         len: usize,
     ) {
-        let read = room(buffer).get(..len).and_then(<[u8]>::first_chunk);
-        let header = read.map(VnetHeader::parse);
-        let padded = buffer.get_mut(..HEADROOM - HEADER_LEN + len + TAILROOM);
-        let (Some(header), Some(padded)) = (header, padded) else {
-            return self.shared.counters.drop(DropReason::MalformedFrame, 1);
+        let Some((header, padded)) = buffer.frame(len, &self.shared.counters) else {
+            return;
         };
         let frame = unpadded(padded);
         if self.standing_queue.drops(header, frame) {

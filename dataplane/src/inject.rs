@@ -122,7 +122,7 @@ impl<'a> Injector<'a> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::net::{Ipv4Addr, UdpSocket};
     use std::process::Command;
     use std::sync::atomic::Ordering::Relaxed;
@@ -175,9 +175,9 @@ mod tests {
     }
 
     /// Bridges the router's TAP to a new one, and returns that.
-    fn far_end() -> Tap {
+    pub(crate) fn far_end() -> Tap {
         let far = Tap::attach("far").unwrap();
-        let script = "ip link add weft up type bridge nf_call_iptables 0
+        let script = "ip link add weft up type bridge nf_call_iptables 0 mcast_snooping 0
             ip link set weft-tap master weft up
             ip link set far master weft up";
         let status = Command::new("sh").args(["-ec", script]).status();

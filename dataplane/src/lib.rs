@@ -16,7 +16,8 @@
 //!
 //! Both loops batch: a super-frame gets one forwarding decision and is sent in one system call, and frames that arrive
 //! together are written to the TAP together. Short frames that arrive singly are forwarded before the next read. On the
-//! wire each frame is sealed separately, except for large TCP segments, which are sealed once.
+//! wire each frame is sealed separately, except for large TCP segments, which are sealed once. While short requests and
+//! replies alternate, a receive thread serves both directions.
 //!
 //! Every dropped frame and datagram is counted under its [`DropReason`].
 
@@ -26,7 +27,10 @@ mod activity;
 mod batch;
 mod capture;
 mod deliver;
+mod exchange;
 mod forwarding;
+mod frame_buffer;
+mod handover;
 mod incoming;
 mod inject;
 mod loss;
@@ -67,6 +71,7 @@ use weft_wire::{MacAddr, Network};
 
 pub use activity::{Activity, GotResponse};
 pub use forwarding::{ByPeer, Destinations, Egress, Forwarding, PeerRoute, Taps};
+use handover::Handover;
 pub use incoming::Receiver;
 use receivers::Receivers;
 use sources::Sources;
@@ -141,6 +146,8 @@ struct Shared {
     socket: UdpSocket,
     /// The default network's.
     tap: Tap,
+    /// One for each receive thread.
+    handovers: Box<[Handover]>,
     /// Wakes the thread that polls the other networks' TAPs when that set changes.
     waker: Waker,
     forwarding: ArcSwap<Forwarding>,
@@ -261,7 +268,9 @@ impl DataPlane {
             socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
             let (capture, receive) = (shared.clone(), shared.clone());
             start("weft-capture", move || capture::run(&capture, queue))?;
-            start("weft-receive", move || receive::run(&receive, &socket))?;
+            start("weft-receive", move || {
+                receive::run(&receive, &socket, queue)
+            })?;
         }
         let networks = shared.clone();
         start("weft-networks", move || capture::run_further(&networks))?;
@@ -329,6 +338,7 @@ impl Shared {
     ) -> io::Result<Self> {
         Ok(Self {
             socket,
+            handovers: tap.queues().iter().map(|_| Handover::default()).collect(),
             tap,
             waker: Waker::new()?,
             forwarding: ArcSwap::from_pointee(first),

@@ -70,22 +70,31 @@ impl Polling {
         let begin = Instant::now();
         self.note_traffic(forwarded, begin);
         if self.polls(begin) {
-            let mut now = begin;
+            // The receiver of the last frame may be waiting for this processor. In bulk traffic more is usually there.
+            let mut now = match self.bulk {
+                true => begin,
+                false => self.yield_now(begin),
+            };
             while now < begin + WINDOW {
                 if receive(false)? {
                     self.note_hit();
                     return Ok(true);
                 }
-                let before = now;
-                thread::yield_now();
-                now = Instant::now();
-                self.note_yield(now - before, now);
+                now = self.yield_now(now);
             }
             self.note_miss(now);
         }
         let received = receive(true);
         self.last_wait = begin.elapsed();
         received
+    }
+
+    /// Lets other threads run, and returns the time afterwards.
+    fn yield_now(&mut self, before: Instant) -> Instant {
+        thread::yield_now();
+        let now = Instant::now();
+        self.note_yield(now - before, now);
+        now
     }
 
     fn polls(&self, now: Instant) -> bool {

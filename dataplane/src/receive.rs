@@ -17,6 +17,7 @@ use weft_wire::message::{Heartbeat, LOSS_MESSAGE, Message, Probe};
 use weft_wire::packet::Header;
 
 use super::deliver::Delivery;
+use super::exchange::Exchange;
 use super::forwarding::{Forwarding, Snapshot};
 use super::incoming::{Incoming, Piece};
 use super::inject::Held;
@@ -35,8 +36,11 @@ struct Loop<'a> {
     delivery: Delivery<'a>,
 }
 
-/// Serves one of the sockets.
-pub(super) fn run(shared: &Shared, socket: &UdpSocket) {
+/// Serves the socket with this number.
+pub(super) fn run(shared: &Shared, socket: &UdpSocket, number: usize) {
+    let Some(handover) = shared.handovers.get(number) else {
+        return;
+    };
     // Not the capturing loop: what a sender gets written before it is stopped goes in one train.
     if let Err(error) = priority::raise_highest() {
         tracing::debug!(%error, "the receive thread runs at normal priority");
@@ -50,11 +54,16 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket) {
         delivery: Delivery::new(shared),
     };
     let mut polling = Polling::new(Instant::now());
+    let mut exchange = Exchange::new(shared, handover);
     // Whether the last read returned a single short datagram.
     let mut alone = false;
     loop {
         let waits = !this.delivery.is_waiting();
         let mut receive = |block| {
+            match block {
+                true => exchange.end(),
+                false => exchange.poll(&mut forwarding),
+            }
             inbox.receive(socket, block)?;
             Ok(inbox.trains().len() > 0)
         };
@@ -71,6 +80,7 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket) {
             continue;
         }
         let comes_alone = waits && is_one_short(inbox.trains());
+        exchange.note_received(comes_alone);
         // Read the clock once: it is a system call on some machines, and without GRO each datagram is its own batch.
         let now = Instant::now();
         let mut held = Held::default();

@@ -71,6 +71,7 @@ fn perform(task: &[&str]) {
         ["udp-lengths", to, port, step] => {
             udp_lengths(to, port.parse().unwrap(), step.parse().unwrap());
         }
+        ["udp-requests", to, port] => udp_requests(to, port.parse().unwrap()),
         ["udp-hear", group, port] => udp_hear(group, port.parse().unwrap()),
         ["udp-say", to, port, text] => udp_say(to, port.parse().unwrap(), text),
         ["udp-noise", to, port, count] => udp_noise(to, port.parse().unwrap(), count),
@@ -376,6 +377,26 @@ fn udp_lengths(to: &str, port: u16, step: usize) {
     socket.set_read_timeout(Some(LOOK_UP * 6)).unwrap();
     let late = socket.recv(&mut buffer).map_err(|error| error.kind());
     assert!(late.is_err(), "a datagram came a second time: {late:?}");
+    report("all came back");
+}
+
+/// Runs of single requests, each ended by a burst of a different size; all must come back, and in order.
+fn udp_requests(to: &str, port: u16) {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
+    socket.connect((to, port)).unwrap();
+    socket.set_read_timeout(Some(LOOK_UP * 100)).unwrap();
+    report("ready");
+    let (mut next, mut buffer) = (0_u32, [0; 4]);
+    for count in (2..32).flat_map(|burst| [1; 30].into_iter().chain([burst])) {
+        for number in next..next + count {
+            socket.send(&number.to_be_bytes()).unwrap();
+        }
+        for number in next..next + count {
+            socket.recv(&mut buffer).unwrap();
+            assert_eq!(u32::from_be_bytes(buffer), number);
+        }
+        next += count;
+    }
     report("all came back");
 }
 

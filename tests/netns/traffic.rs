@@ -164,6 +164,21 @@ fn datagrams_of_every_length_come_as_they_were_sent() {
     }
 }
 
+/// Receive threads take over capturing during the requests, and hand it back for the bursts.
+#[test]
+fn requests_and_bursts_in_turns_stay_in_order() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("requests", 2, 1, &["--threads", "2"]);
+    lab.pings("c1", "c2", SOON);
+    let _echo = lab.helper("c2", &["udp-echo", "0.0.0.0:7002"]);
+    for _ in 0..volume() {
+        let came = lab.task("c1", &["udp-requests", "c2", "7002"]);
+        assert_eq!(came, ["all came back"]);
+    }
+}
+
 /// The IPv6 address a container has by itself, with the link it is to be called over, once the
 /// container may use it: at first it asks whether somebody else does.
 pub(crate) fn link_local(lab: &Lab, place: &str) -> String {
