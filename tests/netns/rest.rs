@@ -27,7 +27,8 @@ fn a_router_at_rest_takes_little_time_and_memory() {
         let memory = own_kib(&lab, host, pid);
         println!("{host}: {spent} ticks in {WATCHED:?}, {memory} KiB");
         // What is built without optimisation is about ten times slower.
-        let allowed = if cfg!(debug_assertions) { 10 } else { 1 };
+        let is_debug = env!("CARGO_BIN_EXE_weft").ends_with("/debug/weft");
+        let allowed = if is_debug { 10 } else { 1 };
         let one_percent = TICKS * WATCHED.as_secs() / 100;
         assert!(
             spent <= one_percent * allowed,

@@ -157,7 +157,8 @@ impl<'a> Segmenter<'a> {
 
     /// Writes the next frame into `out`, which must be exactly as long as it.
     pub fn write_next(&mut self, out: &mut [u8]) {
-        debug_assert_eq!(Some(out.len()), self.next_len());
+        #[cfg(test)]
+        assert_eq!(Some(out.len()), self.next_len());
         match &self.work {
             Work::Nothing => put(out, 0, self.frame),
             Work::Checksum(..) if self.unfinished => put(out, 0, self.frame),
