@@ -362,6 +362,11 @@ mod tests {
         check(&parse(bytes).unwrap());
     }
 
+    /// Up to 900 characters. Generating each of them would take most of the time of a test.
+    fn long_text() -> impl Strategy<Value = String> {
+        (".{0,3}", 1..=300_usize).prop_map(|(text, times)| text.repeat(times))
+    }
+
     proptest! {
         #[test]
         fn what_is_written_is_read(runs in runs(), mask: u64, sum: u128, told: bool, sums in vec(any::<u64>(), 64)) {
@@ -374,7 +379,7 @@ mod tests {
 
         #[test]
         fn blocks_are_read_as_far_as_there_was_room(
-            keys in vec((".{0,40}", proptest::option::of(".{0,900}"), 1_u64..300), 0..200),
+            keys in vec((".{0,40}", proptest::option::of(long_text()), 1_u64..300), 0..200),
             since in 0_u64..1000,
         ) {
             let run = Run { name: PeerName::from_bytes([2; 6]), generation: 1_800_000_000 };
