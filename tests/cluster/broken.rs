@@ -133,6 +133,26 @@ impl Broken {
         }
     }
 
+    /// The last digit of the seeds whose [`story`] most likely shows that the rule is missing.
+    fn likely_story(self) -> u64 {
+        match self {
+            Self::Nothing | Self::NoBarrier | Self::LoudConflicts => 0,
+            Self::NoDuplicateFilter => 1,
+            Self::ForgetfulDisk
+            | Self::StickyNames
+            | Self::NoLease
+            | Self::EarlyTakeover
+            | Self::MinorityRules
+            | Self::NoRecount
+            | Self::NoEpoch => 2,
+            Self::BlindAcknowledgement
+            | Self::NoRefusal
+            | Self::NoOutcome
+            | Self::ForgetfulElector => 3,
+            Self::NoReplayWindow => 5,
+        }
+    }
+
     /// The rules that allocators keep.
     pub(crate) fn rules(self) -> Rules {
         match self {
@@ -229,10 +249,10 @@ fn flapping(seed: u64, broken: Broken) -> World {
 /// The first run that fails in the way the missing rule makes it fail; told as an error if none does.
 pub(crate) fn find_out(broken: Broken, seeds: u64) -> Result<(u64, String), String> {
     let rule = broken.rule();
-    // The narrow stories are the shortest.
-    let narrow = (0..seeds).filter(|seed| seed % 10 < NARROW);
-    let wide = (0..seeds).filter(|seed| seed % 10 >= NARROW);
-    for seed in narrow.chain(wide) {
+    // After the likely story come the narrow ones, which are the shortest.
+    let mut order: Vec<u64> = (0..seeds).collect();
+    order.sort_by_key(|seed| (seed % 10 != broken.likely_story(), seed % 10 >= NARROW));
+    for seed in order {
         if let Err(why) = outcome(|| story(seed, broken)) {
             let expected = broken.symptoms().iter().any(|words| why.contains(words));
             return match expected {
@@ -258,7 +278,8 @@ fn every_rule_that_is_switched_off_is_found_out() {
 #[test]
 fn with_nothing_wrong_nothing_is_found() {
     let mut duplicates = 0;
-    for seed in 0..10 {
+    // `cargo xtask sim` tells both stories with many more seeds.
+    for seed in 0..4 {
         meeting(seed, Broken::Nothing);
         let drops = flapping(seed, Broken::Nothing).model.drops;
         let duplicate = weft_router::frames::drop_reason::DropReason::DuplicateFlood;
