@@ -44,7 +44,10 @@ pub(crate) fn run() -> Result<(), String> {
         return Err(format!("cargo did not build all of {COMPUTING:?}"));
     }
     let (beside, mut failures) = thread::scope(|scope| {
-        let beside = scope.spawn(|| computing.iter().map(compute).collect::<Vec<_>>());
+        let beside = scope.spawn(|| {
+            let steps = computing.iter().map(compute).chain([examples()]);
+            steps.map(Step::run_aside).collect::<Vec<_>>()
+        });
         let run = |program| wait_for(program, prometheus.as_deref()).err();
         let failures: Vec<String> = waiting.iter().filter_map(run).collect();
         (beside.join(), failures)
@@ -53,8 +56,6 @@ pub(crate) fn run() -> Result<(), String> {
         print!("{printed}");
         failures.extend(done.err());
     }
-    let examples = "test --workspace --locked --no-fail-fast --quiet --doc";
-    failures.extend(cargo("examples in comments", examples).run().err());
     match failures.is_empty() {
         true => Ok(()),
         false => Err(failures.join("; ")),
@@ -99,9 +100,14 @@ fn wait_for(program: &Program<'_>, prometheus: Option<&Path>) -> Result<(), Stri
     step.run()
 }
 
-fn compute(program: &Program<'_>) -> (String, Result<(), String>) {
+fn compute(program: &Program<'_>) -> Step {
     let step = Step::new(program.name, "nice").args(["-n", "19", program.path]);
-    step.within(program.folder).run_aside()
+    step.within(program.folder)
+}
+
+fn examples() -> Step {
+    let args = "test --workspace --locked --no-fail-fast --quiet --doc";
+    cargo("examples in comments", args)
 }
 
 #[cfg(test)]
