@@ -75,7 +75,8 @@ impl Polling {
                 true => begin,
                 false => self.yield_now(begin),
             };
-            while now < begin + WINDOW {
+            let end = now + WINDOW;
+            while now < end {
                 if receive(false)? {
                     self.note_hit();
                     return Ok(true);
@@ -215,7 +216,8 @@ mod tests {
         assert_eq!(calls(&mut polling, true), [false]);
         polling.possible = false;
         assert_eq!(calls(&mut polling, true), [true]);
-        polling.possible = true;
+        // A slow yield may have paused the first one.
+        let (mut polling, _) = after_short_wait();
         assert!(calls(&mut polling, false).ends_with(&[false, true]));
     }
 }
