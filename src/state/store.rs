@@ -327,6 +327,13 @@ mod tests {
     use super::super::tests::sample;
     use super::*;
 
+    /// Opens a directory again. A process that another test has forked holds the earlier lock until its `exec`.
+    fn reopen(dir: &Path) -> Store {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().build().unwrap();
+        runtime.block_on(Store::open_when_free(dir)).unwrap()
+    }
+
     #[test]
     fn what_is_saved_is_loaded() {
         let dir = tempfile::tempdir().unwrap();
@@ -417,7 +424,7 @@ mod tests {
         let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o7777;
         for shared in [0o755, 0o1777] {
             fs::set_permissions(dir.path(), fs::Permissions::from_mode(shared)).unwrap();
-            let store = Store::open(dir.path()).unwrap();
+            let store = reopen(dir.path());
             store.save(&sample()).unwrap();
             assert_eq!(store.load().unwrap(), Some(sample()));
             assert_eq!(mode(dir.path()), shared);
@@ -475,7 +482,7 @@ mod tests {
 
     /// Writes states without end, and says after each that it is kept.
     fn write_for_ever(dir: &Path) {
-        let store = Store::open(dir).unwrap();
+        let store = reopen(dir);
         let mut state = store.load().unwrap().unwrap_or_else(sample);
         loop {
             state.generation += 1;
@@ -522,7 +529,7 @@ mod tests {
                     kept = number.parse::<u64>().unwrap();
                 }
             }
-            let state = Store::open(dir.path()).unwrap().load().unwrap().unwrap();
+            let state = reopen(dir.path()).load().unwrap().unwrap();
             assert!(state.generation >= kept, "{} < {kept}", state.generation);
             let more = usize::try_from(state.generation % 50).unwrap();
             assert_eq!(state.targets.len(), more * 100, "two states in one");
