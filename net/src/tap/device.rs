@@ -25,6 +25,10 @@ pub(super) const KINDS: [c_int; 4] = [
     libc::IFF_TUN | libc::IFF_MULTI_QUEUE,
 ];
 
+/// While the device's queue is full, frames wait in its qdisc instead of being dropped, and there they count against
+/// their senders' socket buffers. A kernel that does not know this flag ignores it.
+pub(super) const IFF_BACKPRESSURE: c_int = 0x80;
+
 /// Checksum offload, and segmentation offload of TCP over IPv4 and IPv6, with ECN.
 const TCP: u32 = libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6 | libc::TUN_F_TSO_ECN;
 /// Segmentation offload of UDP.
@@ -38,7 +42,7 @@ pub(super) fn driver() -> io::Result<File> {
 /// Attaches to a device, which is created if there is none. Fails with `EINVAL` if it is of another of the [`KINDS`].
 pub(super) fn open(name: &str, flags: c_int) -> io::Result<File> {
     let file = driver()?;
-    request(&file, libc::TUNSETIFF, name, flags)?;
+    request(&file, libc::TUNSETIFF, name, flags | IFF_BACKPRESSURE)?;
     Ok(file)
 }
 

@@ -1,11 +1,13 @@
 //! Frames through real TAP devices.
 
+use std::net::UdpSocket;
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::unistd::{Pid, gettid};
 
+use super::device::IFF_BACKPRESSURE;
 use super::*;
 use crate::Netlink;
 use crate::testing;
@@ -143,6 +145,34 @@ fn frames_pass_both_ways_however_they_are_read() {
             }
         });
     }
+}
+
+#[test]
+fn a_full_queue_holds_its_sender_back_if_the_kernel_can() {
+    const MORE_THAN_FIT: usize = 3000;
+    testing::in_namespace(async |netlink, _| {
+        let probe = device::open("probe", SINGLE_QUEUE | IFF_BACKPRESSURE).unwrap();
+        let kernel_can = device::flags(&probe).unwrap() & IFF_BACKPRESSURE != 0;
+        let tap = Tap::attach("tap").unwrap();
+        netlink.set_no_own_addresses("tap").await.unwrap();
+        netlink.set_up("tap").await.unwrap();
+        let own = [10, 0, 0, 1].into();
+        netlink.add_address("tap", own, 24).await.unwrap();
+        let socket = UdpSocket::bind((own, 0)).unwrap();
+        socket.set_broadcast(true).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let small_buffer = socket2::SockRef::from(&socket).set_send_buffer_size(50_000);
+        small_buffer.unwrap();
+        let sends = iter::repeat_with(|| socket.send_to(b"hello", "10.0.0.255:9"));
+        let sent = sends.take(MORE_THAN_FIT).map_while(Result::ok).count();
+        assert_eq!(sent < MORE_THAN_FIT, kernel_can, "{sent} were sent");
+        if kernel_can {
+            let deadline = Instant::now() + Duration::from_secs(5);
+            let reads = iter::repeat_with(|| tap.queue().recv_now(&mut [0; 128]).unwrap());
+            let reads = reads.take_while(|_| Instant::now() < deadline);
+            assert_eq!(reads.flatten().take(sent).count(), sent);
+        }
+    });
 }
 
 /// A UDP datagram between two ports of two addresses, or its answer.
