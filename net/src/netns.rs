@@ -117,13 +117,17 @@ pub(crate) async fn run_in_background<T: Send + 'static>(
 }
 
 fn on_thread<T: Send>(f: impl FnOnce() -> T + Send) -> io::Result<T> {
-    thread::scope(|scope| {
-        let thread = thread::Builder::new().name("weft-netns".to_owned());
-        match thread.spawn_scoped(scope, f)?.join() {
-            Ok(done) => Ok(done),
-            Err(panic) => std::panic::resume_unwind(panic),
-        }
-    })
+    /// Not generic, so that starting a thread is compiled once instead of for each caller.
+    fn run(f: Box<dyn FnOnce() + Send + '_>) -> io::Result<()> {
+        thread::scope(|scope| {
+            let thread = thread::Builder::new().name("weft-netns".to_owned());
+            let ended = thread.spawn_scoped(scope, f)?.join();
+            ended.map_err(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+    let mut done = None;
+    run(Box::new(|| done = Some(f())))?;
+    done.ok_or_else(|| io::Error::other(EnterError::BrokeOff))
 }
 
 /// Why work in a namespace did not run.

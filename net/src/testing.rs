@@ -3,6 +3,7 @@
 //! A namespace made here has no name, so it is gone with the test, whatever the test did.
 
 use std::io::Write as _;
+use std::pin::Pin;
 
 use tokio::runtime::Runtime;
 
@@ -32,6 +33,14 @@ pub(crate) fn runtime() -> Runtime {
 
 /// Runs a test on a thread in a fresh namespace, with loopback up.
 pub(crate) fn in_namespace(test: impl AsyncFnOnce(Netlink, NetNs) + Send) {
+    run_boxed(Box::new(|netlink, ns| Box::pin(test(netlink, ns))));
+}
+
+/// Boxed, so that what runs it is compiled once instead of for each test.
+type Test<'a> =
+    Box<dyn FnOnce(Netlink, NetNs) -> Pin<Box<dyn Future<Output = ()> + 'a>> + Send + 'a>;
+
+fn run_boxed(test: Test<'_>) {
     if !privileged() {
         return;
     }

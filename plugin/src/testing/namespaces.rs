@@ -4,6 +4,7 @@ use std::future::Future;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
+use std::pin::Pin;
 
 use tempfile::TempDir;
 use weft_api::Cidr;
@@ -15,7 +16,14 @@ use crate::Target;
 /// Runs a test in a fresh namespace that stands for the host, with a bridge `weft` in it.
 ///
 /// Without the rights for that the test is skipped, but never in CI.
-pub(crate) fn on_a_host<F: Future>(test: impl FnOnce() -> F + Send) {
+pub(crate) fn on_a_host<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send) {
+    run_boxed(Box::new(|| Box::pin(test())));
+}
+
+/// Boxed, so that what runs it is compiled once instead of for each test.
+type Test<'a> = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()> + 'a>> + Send + 'a>;
+
+fn run_boxed(test: Test<'_>) {
     if !weft_net::has_net_admin() {
         assert!(
             std::env::var_os("CI").is_none(),
