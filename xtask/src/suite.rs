@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::{env, thread};
 
-use crate::step::{Step, cargo};
+use crate::step::Step;
 use crate::{command, install_packages, prometheus};
 
 /// The test programs that compute for long, and neither wait nor look at the clock.
@@ -44,13 +44,13 @@ pub(crate) fn run() -> Result<(), String> {
         return Err(format!("cargo did not build all of {COMPUTING:?}"));
     }
     let (beside, mut failures) = thread::scope(|scope| {
-        let beside = scope.spawn(|| {
-            let steps = computing.iter().map(compute).chain([examples()]);
-            steps.map(Step::run_aside).collect::<Vec<_>>()
-        });
+        // All at once, so that one program's last test leaves no processor idle.
+        let steps = computing.iter().map(compute).chain([examples()]);
+        let beside: Vec<_> = steps.map(|step| scope.spawn(|| step.run_aside())).collect();
         let run = |program| wait_for(program, prometheus.as_deref()).err();
         let failures: Vec<String> = waiting.iter().filter_map(run).collect();
-        (beside.join(), failures)
+        let beside: Result<Vec<_>, _> = beside.into_iter().map(|step| step.join()).collect();
+        (beside, failures)
     });
     for (printed, done) in beside.map_err(|_| "a thread ended")? {
         print!("{printed}");
@@ -101,13 +101,16 @@ fn wait_for(program: &Program<'_>, prometheus: Option<&Path>) -> Result<(), Stri
 }
 
 fn compute(program: &Program<'_>) -> Step {
-    let step = Step::new(program.name, "nice").args(["-n", "19", program.path]);
-    step.within(program.folder)
+    lowest_priority(program.name, program.path).within(program.folder)
 }
 
 fn examples() -> Step {
     let args = "test --workspace --locked --no-fail-fast --quiet --doc";
-    cargo("examples in comments", args)
+    lowest_priority("examples in comments", "cargo").args(args.split(' '))
+}
+
+fn lowest_priority(name: &str, program: &str) -> Step {
+    Step::new(name, "nice").args(["-n", "19", program])
 }
 
 #[cfg(test)]
