@@ -202,6 +202,6 @@ nft add rule inet other in iifname lo accept";
     );
     eventually("containers there are gone", NOTICED, || {
         let names = lab.ok("host1", &["weft", "status", "dns"]);
-        ensure(!names.contains("c3"), names)
+        ensure(!names.lines().any(|line| line.starts_with("c3 ")), names)
     });
 }
