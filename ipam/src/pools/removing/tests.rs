@@ -37,7 +37,11 @@ impl Net {
             init: Init::Consensus(None),
             targets: count - 1,
             shared: false,
-            times: Times::DEFAULT,
+            // Days pass here, and renewing leases would be nearly all the work.
+            times: Times {
+                ack: Duration::from_secs(120),
+                ..Times::DEFAULT
+            },
             rules: Rules::KEPT,
             uptime: Duration::ZERO,
         };
