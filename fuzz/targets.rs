@@ -14,11 +14,11 @@ use std::time::Instant;
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use weft_dns::{Domain, NameTable, Transport, View};
+use weft_frames::offload::{BigPacket, Coalesced, super_frame_header};
+use weft_frames::pieces;
+use weft_frames::session::RecvSession;
 use weft_gossip::{Entry, Gossip};
 use weft_ipam::{Allocator, Init, RequestId, Saved};
-use weft_router::frames::offload::{BigPacket, Coalesced, super_frame_header};
-use weft_router::frames::pieces;
-use weft_router::session::RecvSession;
 use weft_router::{Config, Event, Identity, Router};
 use weft_wire::control::{Control, Hello, Preamble, Refusal, RefusalReason, Routed, Suite};
 use weft_wire::message::{

@@ -20,7 +20,7 @@ use weft_gossip::{DefaultRange, PeerInfo};
 use weft_ipam::{Cidr, Init, MAX_POOLS};
 use weft_kubernetes::{Account, AccountError};
 use weft_resolver::DnsConfig;
-use weft_router::session::by_speed;
+use weft_router::ciphers::by_speed;
 use weft_router::{Identity, ParseTargetError, Psk, Target};
 use weft_wire::control::Suite;
 use weft_wire::{Nickname, PeerName, PeerUid};

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use weft_frames::drop_reason::DropReason;
+use weft_frames::fragment::Split;
+use weft_frames::offload::Segmenter;
+use weft_frames::pieces::Cut;
 use weft_net::datagrams::{MAX_TRAIN, MAX_TRAIN_BYTES, send_train};
-use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::fragment::Split;
-use weft_router::frames::offload::Segmenter;
-use weft_router::frames::pieces::Cut;
 use weft_wire::message::{FRAGMENT_LEN, UNICAST_LEN, UnicastHeader};
 use weft_wire::packet::{HEADER_LEN, OVERHEAD};
 
@@ -239,14 +239,14 @@ pub(super) mod tests {
     use std::time::{Duration, Instant};
 
     use tokio::sync::mpsc;
+    use weft_frames::macs::table::Location;
+    use weft_frames::session::SendSession;
     use weft_net::Netlink;
     use weft_net::datagrams::frames_per_train;
     use weft_net::netns::{NetNs, run_in};
     use weft_net::tap::Tap;
     use weft_net::udp::bind_udp;
     use weft_router::ConnId;
-    use weft_router::macs::table::Location;
-    use weft_router::session::SendSession;
     use weft_wire::control::Suite;
     use weft_wire::message::SUPER_FRAME_LEN;
     use weft_wire::packet::ReceiverIndex;

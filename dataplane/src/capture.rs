@@ -5,12 +5,12 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use weft_frames::drop_reason::DropReason;
+use weft_frames::offload::{Resegmenter, Segmenter, unpadded};
 use weft_net::datagrams::frames_per_train;
 use weft_net::priority;
 use weft_net::tap::{Queue, Tap, is_gone};
 use weft_net::taps::Taps;
-use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::offload::{Resegmenter, Segmenter, unpadded};
 use weft_wire::Network;
 
 use super::forwarding::{Forwarding, Snapshot};

@@ -4,12 +4,12 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
-use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::offload::{
+use weft_frames::drop_reason::DropReason;
+use weft_frames::macs::table::Location;
+use weft_frames::offload::{
     Coalesced, Coalescer, Partial, Segmenter, checksum_place, super_frame_header,
 };
-use weft_router::frames::switch::{self, Flooded, Received};
-use weft_router::macs::table::Location;
+use weft_frames::switch::{self, Flooded, Received};
 use weft_wire::message::{FloodHeader, Message, UnicastHeader};
 use weft_wire::{Frame, Network, PeerName};
 

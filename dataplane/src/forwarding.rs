@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Cache};
 use foldhash::fast::RandomState;
+use weft_frames::macs::bindings::{BindingView, answer};
+use weft_frames::macs::table::MacView;
+use weft_frames::session::SendSession;
+use weft_frames::switch::View;
 use weft_net::tap::Tap;
 use weft_router::ConnId;
-use weft_router::frames::switch::View;
-use weft_router::macs::bindings::{BindingView, answer};
-use weft_router::macs::table::MacView;
-use weft_router::session::SendSession;
 use weft_wire::resolution::Answer;
 use weft_wire::{Frame, MacAddr, Network, PeerName};
 

@@ -1,8 +1,8 @@
 //! The buffer that a frame is read into from a TAP, with room around it to seal it in place.
 
+use weft_frames::drop_reason::DropReason;
+use weft_frames::offload::{HEADROOM, TAILROOM, VnetHeader};
 use weft_net::tap::HEADER_LEN;
-use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::offload::{HEADROOM, TAILROOM, VnetHeader};
 
 use super::{BUFFER, Counters};
 

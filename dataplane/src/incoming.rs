@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_frames::drop_reason::DropReason;
+use weft_frames::fragment::Reassembly;
+use weft_frames::pieces;
+use weft_frames::session::RecvSession;
 use weft_router::ConnId;
-use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::fragment::Reassembly;
-use weft_router::frames::pieces;
-use weft_router::session::RecvSession;
 use weft_wire::PeerName;
 use weft_wire::message::FragmentHeader;
 use weft_wire::packet::{ParityHeader, PieceHeader};
@@ -177,8 +177,8 @@ impl Incoming {
 
 #[cfg(test)]
 mod tests {
-    use weft_router::frames::pieces::{Cut, MAX_GROWTH};
-    use weft_router::session::SendSession;
+    use weft_frames::pieces::{Cut, MAX_GROWTH};
+    use weft_frames::session::SendSession;
     use weft_wire::control::Suite;
     use weft_wire::packet::{OVERHEAD, ReceiverIndex};
 

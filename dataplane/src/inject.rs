@@ -1,9 +1,9 @@
 //! Writes frames to the TAPs, and joins super-frames that arrive together into BIG TCP packets.
 
+use weft_frames::drop_reason::DropReason;
+use weft_frames::offload::{BigPacket, Coalesced};
 use weft_net::big_tcp::LIMIT;
 use weft_net::tap::Tap;
-use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::offload::{BigPacket, Coalesced};
 use weft_wire::Network;
 
 use super::forwarding::Forwarding;
@@ -127,8 +127,8 @@ pub(super) mod tests {
     use std::process::Command;
     use std::sync::atomic::Ordering::Relaxed;
 
+    use weft_frames::offload::super_frame_header;
     use weft_net::tap::HEADER_LEN;
-    use weft_router::frames::offload::super_frame_header;
     use weft_wire::{MacAddr, PeerName};
 
     use super::*;

@@ -7,11 +7,11 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
+use weft_frames::drop_reason::DropReason;
+use weft_frames::pieces;
 use weft_net::datagrams::{Inbox, Received as Train};
 use weft_net::priority;
 use weft_router::ConnId;
-use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::pieces;
 use weft_wire::PeerName;
 use weft_wire::message::{Heartbeat, LOSS_MESSAGE, Message, Probe};
 use weft_wire::packet::Header;

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::{ArcSwap, Cache};
 use foldhash::fast::RandomState;
+use weft_frames::drop_reason::DropReason;
 use weft_router::ConnId;
-use weft_router::frames::drop_reason::DropReason;
 use weft_wire::packet::ReceiverIndex;
 
 use super::incoming::{Incoming, Receiver};

@@ -1,11 +1,11 @@
 //! Handles a captured frame or super-frame: decides once where it goes, and sends it sealed, in batches.
 
+use weft_frames::drop_reason::DropReason;
+use weft_frames::macs::table::Location;
+use weft_frames::offload::{HEADROOM, Segmenter, VnetHeader, payload_size, unpadded};
+use weft_frames::pieces::Cut;
+use weft_frames::switch::{self, Captured};
 use weft_net::tap::{HEADER_LEN, Tap};
-use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::offload::{HEADROOM, Segmenter, VnetHeader, payload_size, unpadded};
-use weft_router::frames::pieces::Cut;
-use weft_router::frames::switch::{self, Captured};
-use weft_router::macs::table::Location;
 use weft_wire::message::{FloodHeader, HOP_LIMIT, UnicastHeader};
 use weft_wire::packet::{self, TAG_LEN};
 use weft_wire::resolution::Answer;

@@ -10,7 +10,7 @@
 //! Invariant: only TCP super-frames are dropped, and never those of a flow that is alone. Its socket buffer bounds its
 //! queue, and no other flow would use the capacity that it gives up.
 
-use weft_router::frames::offload::{Kind, VnetHeader};
+use weft_frames::offload::{Kind, VnetHeader};
 
 /// Bytes between drops: more than twice the largest window that Linux gives a flow by default.
 const LIMIT: usize = 10 << 20;
@@ -54,7 +54,7 @@ fn tcp_ports(header: VnetHeader, frame: &[u8]) -> Option<[u8; 4]> {
 
 #[cfg(test)]
 mod tests {
-    use weft_router::frames::offload::{Partial, Segments};
+    use weft_frames::offload::{Partial, Segments};
 
     use super::*;
 

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use weft_frames::drop_reason::DropReason;
+use weft_frames::offload::super_frame_header;
 use weft_net::Netlink;
 use weft_net::bridge::{BridgeConfig, enslave_tap, ensure_bridge};
 use weft_net::netns::{NetNs, run_in};
 use weft_net::tap::{HEADER_LEN, Tap};
-use weft_router::frames::drop_reason::DropReason;
-use weft_router::frames::offload::super_frame_header;
 use weft_wire::{MacAddr, Network, PeerName};
 
 use super::{DataPlane, Forwarding, Taps};

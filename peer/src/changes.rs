@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use tracing::{debug, info};
+use weft_frames::macs::table::Location;
 use weft_gossip::{Change, Entry, Event};
-use weft_router::macs::table::Location;
 use weft_wire::PeerName;
 
 use crate::{Effect, Peer};

@@ -4,7 +4,7 @@ use thiserror::Error;
 use weft_gossip::{Entry, PublishError};
 use weft_wire::{Malformed, PeerName};
 
-use weft_router::macs::local::Key;
+use weft_frames::macs::local::Key;
 
 /// An action or notification for the host, from [`crate::Peer::poll_effect`]. Handle effects in order.
 #[derive(Debug)]

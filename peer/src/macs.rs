@@ -13,15 +13,15 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use tracing::{debug, info};
+use weft_frames::macs::bindings::Bindings;
+use weft_frames::macs::local::{self, Full, LocalMacs, Port};
+use weft_frames::macs::table::{Kind, Learned, Location, MacTable};
 use weft_gossip::{Binding, Entry, Topic};
-use weft_router::macs::bindings::Bindings;
-use weft_router::macs::local::{self, Full, LocalMacs, Port};
-use weft_router::macs::table::{Kind, Learned, Location, MacTable};
 use weft_wire::PeerName;
 
 use crate::{Effect, Peer, Trouble};
 
-pub use weft_router::macs::local::Key;
+pub use weft_frames::macs::local::Key;
 
 /// All MAC state.
 #[derive(Debug, Default)]

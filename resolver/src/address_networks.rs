@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use weft_router::macs::bindings::BindingView;
+use weft_frames::macs::bindings::BindingView;
 use weft_router::networks::Networks;
 use weft_wire::{Network, NetworkKey};
 

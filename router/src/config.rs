@@ -39,7 +39,7 @@ pub struct Config {
     pub discovery: bool,
     /// Underlay subnets where frames may go in clear.
     pub trusted: Vec<Cidr>,
-    /// The ciphers that frames may be sealed with, the best first; see [`by_speed`](crate::session::by_speed).
+    /// The ciphers that frames may be sealed with, the best first; see [`by_speed`](crate::ciphers::by_speed).
     pub ciphers: Vec<Suite>,
 }
 

@@ -1,4 +1,4 @@
-//! The router as pure state machines: who our neighbours are, and where each frame goes.
+//! The router as pure state machines: who our neighbours are, and the routes to all other peers.
 //!
 //! The control side is one state machine, [`Router`]. It keeps a control connection to each neighbour (TCP, Noise
 //! inside), agrees with it on the keys that seal frames, probes over UDP whether frames get through, and dials targets
@@ -11,19 +11,15 @@
 //! * the rest: queries (`connections`, `routes`…) and commands (`connect`, `send`…), which may emit
 //!   events too.
 //!
-//! The data side has no state of its own to speak of: [`frames::switch`] decides on one frame, [`session`]
-//! seals and opens one datagram, both on what the control side has put together in [`macs`] and
-//! [`routing`]. The node's threads call them without a lock.
+//! Frames do not pass through here: [`weft_frames`] switches and seals them, with these routes and keys.
 //!
 //! | part | what it is about |
 //! | --- | --- |
 //! | `dialling` | whom to dial, where and when |
-//! | `control`, `session`, `key_rotation` | the control connection, sealing of frames, and their keys |
+//! | `control`, `ciphers`, `key_rotation` | the control connection, and the cipher and keys that seal frames |
 //! | `neighbours` | our connections, and which peers are worth one |
 //! | `probes` | whether a peer answers over UDP, and how long datagrams to it may be |
 //! | `routing` | who is connected with whom, and the routes that follow |
-//! | `macs` | which MAC is behind which peer |
-//! | `frames` | the way of one frame: switched, flooded, fragmented, segmented |
 //! | `fast_datapath` | which peers the kernel can carry frames to |
 //! | `router` | puts all of these together |
 //!
@@ -31,7 +27,7 @@
 //! repeated byte for byte.
 #![forbid(unsafe_code)]
 
-mod aead_key;
+pub mod ciphers;
 #[cfg(test)]
 mod clock;
 mod config;
@@ -39,17 +35,14 @@ mod control;
 pub mod dialling;
 mod event;
 mod fast_datapath;
-pub mod frames;
 mod handshake_limits;
 mod identity;
 mod key_rotation;
-pub mod macs;
 mod neighbours;
 pub mod networks;
 mod probes;
 mod router;
 pub mod routing;
-pub mod session;
 mod status;
 
 pub use config::Config;

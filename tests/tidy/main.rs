@@ -20,13 +20,24 @@ use std::{env, fs};
 const FLOORS: &[(&str, u8, &[&str])] = &[
     ("weft-wire", 0, &["etherparse", "serde", "thiserror"]),
     (
-        "weft-router",
+        "weft-frames",
         1,
         &[
             "weft-wire",
             "aegis",
-            "argon2",
             "foldhash",
+            "ring",
+            "thiserror",
+            "zeroize",
+        ],
+    ),
+    (
+        "weft-router",
+        2,
+        &[
+            "weft-wire",
+            "weft-frames",
+            "argon2",
             "rand_chacha",
             "rand_core",
             "ring",
@@ -66,9 +77,10 @@ const FLOORS: &[(&str, u8, &[&str])] = &[
     ("weft-gossip", 1, &["weft-wire", "thiserror", "tracing"]),
     (
         "weft-peer",
-        2,
+        3,
         &[
             "weft-wire",
+            "weft-frames",
             "weft-router",
             "weft-ipam",
             "weft-dns",
@@ -144,6 +156,7 @@ const FLOORS: &[(&str, u8, &[&str])] = &[
         3,
         &[
             "weft-wire",
+            "weft-frames",
             "weft-router",
             "weft-net",
             "arc-swap",
@@ -158,6 +171,7 @@ const FLOORS: &[(&str, u8, &[&str])] = &[
         3,
         &[
             "weft-wire",
+            "weft-frames",
             "weft-router",
             "weft-dns",
             "weft-net",
@@ -242,6 +256,7 @@ const FLOORS: &[(&str, u8, &[&str])] = &[
 /// The client of `api` is the one part of the pure floors that does I/O; it stands behind a feature.
 const PURE: &[&str] = &[
     "weft-wire",
+    "weft-frames",
     "weft-router",
     "weft-ipam",
     "weft-dns",

@@ -12,7 +12,13 @@ use crate::step::Step;
 use crate::{command, install_packages, prometheus};
 
 /// The test programs that compute for long, and neither wait nor look at the clock.
-const COMPUTING: &[&str] = &["cluster", "weft_gossip", "weft_ipam", "weft_router"];
+const COMPUTING: &[&str] = &[
+    "cluster",
+    "weft_frames",
+    "weft_gossip",
+    "weft_ipam",
+    "weft_router",
+];
 
 /// How many tests of one program run at a time.
 const TEST_THREADS: &str = "RUST_TEST_THREADS";

@@ -3,6 +3,7 @@
 //! `snow` brings primitives of its own, several times slower, and draws from the system; with this
 //! resolver a handshake is a function of its seed and can be replayed.
 
+use crate::identity::public_of;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use ring::aead::{Aad, CHACHA20_POLY1305, Nonce};
@@ -11,11 +12,9 @@ use snow::Error;
 use snow::params::{CipherChoice, DHChoice, HashChoice};
 use snow::resolvers::CryptoResolver;
 use snow::types::{Cipher, Dh, Hash, Random};
+use weft_frames::aead_key::AeadKey;
 use x25519_dalek::x25519;
 use zeroize::{Zeroize, Zeroizing};
-
-use crate::aead_key::AeadKey;
-use crate::identity::public_of;
 
 const KEY_LEN: usize = 32;
 const TAG_LEN: usize = 16;

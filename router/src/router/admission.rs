@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use weft_wire::control::{Hello, Refusal, RefusalReason, Suite};
 use weft_wire::{Cidr, PeerName, PeerUid};
 
+use crate::ciphers::{agree, of_silent};
 use crate::control::Side;
 use crate::key_rotation::Keys;
 use crate::neighbours::link::{Link, Origin, Stage, Up};
 use crate::probes::liveness::Liveness;
 use crate::probes::path_mtu::PathMtu;
-use crate::session::{agree, of_silent};
 use crate::{ConnId, Event};
 
 use super::Router;

@@ -9,9 +9,9 @@ use weft_wire::control::{Control, Refusal, RefusalReason};
 use super::Router;
 use super::teardown::End;
 use crate::ConnId;
+use crate::ciphers::{joins, parse};
 use crate::control::{Channel, Side, Step};
 use crate::neighbours::link::{Link, Origin, Stage};
-use crate::session::{joins, parse};
 
 impl Router {
     pub(super) fn open(

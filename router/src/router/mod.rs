@@ -46,6 +46,7 @@ use weft_wire::control::{Refusal, RefusalReason};
 use weft_wire::message::{Heartbeat, Probe};
 use zeroize::Zeroizing;
 
+use crate::ciphers::emit;
 use crate::control::{Credentials, Side};
 use crate::dialling::discovery::Discovery;
 use crate::dialling::failures::Failures;
@@ -59,7 +60,6 @@ use crate::neighbours::selection::NeighbourSelection;
 use crate::routing::mesh::Mesh;
 use crate::routing::routes::Routes;
 use crate::routing::topology::{LinkState, Topology};
-use crate::session::emit;
 use crate::{Config, ConnId, Event, Psk};
 
 use event_queue::EventQueue;

@@ -7,11 +7,11 @@ use std::ops::Deref;
 use ring::aead::{Algorithm, LessSafeKey, UnboundKey};
 
 /// The key is boxed, so that moving its owner leaves no copies behind.
-pub(crate) struct AeadKey(Box<LessSafeKey>);
+pub struct AeadKey(Box<LessSafeKey>);
 
 impl AeadKey {
     /// For an algorithm with a key of 32 bytes.
-    pub(crate) fn new(algorithm: &'static Algorithm, key: &[u8; 32]) -> Self {
+    pub fn new(algorithm: &'static Algorithm, key: &[u8; 32]) -> Self {
         Self(Box::new(schedule(algorithm, key)))
     }
 }

@@ -12,13 +12,13 @@ use std::time::Instant;
 
 use divan::counter::BytesCount;
 use divan::{Bencher, black_box};
-use weft_router::frames::fragment::{Reassembly, Split};
-use weft_router::frames::offload::{
+use weft_frames::fragment::{Reassembly, Split};
+use weft_frames::macs::table::{Location, MacTable, MacView};
+use weft_frames::offload::{
     Coalescer, Kind, Partial, Segmenter, Segments, VnetHeader, checksum_place,
 };
-use weft_router::frames::switch::{View, decide_captured, decide_unicast};
-use weft_router::macs::table::{Location, MacTable, MacView};
-use weft_router::session::{RecvSession, SendSession};
+use weft_frames::session::{RecvSession, SendSession};
+use weft_frames::switch::{View, decide_captured, decide_unicast};
 use weft_wire::control::Suite;
 use weft_wire::message::{FragmentHeader, HOP_LIMIT, UNICAST_LEN, UnicastHeader};
 use weft_wire::packet::{OVERHEAD, ReceiverIndex};

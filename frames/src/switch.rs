@@ -20,8 +20,8 @@ use std::time::Instant;
 use weft_wire::message::{FloodHeader, UnicastHeader};
 use weft_wire::{Frame, Network, PeerName};
 
-use crate::frames::drop_reason::DropReason;
-use crate::frames::flood::DuplicateFilter;
+use crate::drop_reason::DropReason;
+use crate::flood::DuplicateFilter;
 use crate::macs::table::Location;
 pub use crate::macs::view::View;
 

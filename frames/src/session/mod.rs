@@ -11,7 +11,6 @@
 //! the replay window is checked before a packet is opened and marked only after it was found
 //! authentic. Nothing here allocates per packet.
 
-mod cipher;
 mod replay;
 mod transport;
 
@@ -20,10 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use weft_wire::control::Suite;
 use weft_wire::packet::{Counter, HEADER_LEN, Header, OVERHEAD, ReceiverIndex};
 
-use crate::frames::drop_reason::DropReason;
+use crate::drop_reason::DropReason;
 
-pub use cipher::by_speed;
-pub(crate) use cipher::{agree, emit, joins, of_silent, parse};
 pub use replay::ReplayWindow;
 
 /// After this many packets a key is to be replaced.

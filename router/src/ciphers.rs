@@ -5,10 +5,9 @@
 
 use std::time::{Duration, Instant};
 
+use weft_frames::session::SendSession;
 use weft_wire::control::Suite;
-use weft_wire::packet::{Counter, Header, OVERHEAD, ReceiverIndex};
-
-use super::transport::Key;
+use weft_wire::packet::{OVERHEAD, ReceiverIndex};
 
 /// The ciphers that this host should offer, the fastest first: measured, which takes about a millisecond. Without AES
 /// in hardware it is ChaCha20-Poly1305 alone.
@@ -23,17 +22,13 @@ pub fn by_speed(aes_in_hardware: bool, now: impl Fn() -> Instant) -> Vec<Suite> 
 
 /// How long it takes to seal some full datagrams, in the best of several rounds: others may run meanwhile.
 fn seal_time(suite: Suite, now: impl Fn() -> Instant) -> Duration {
-    let key = Key::new(suite, &[0; 32]);
+    let session = SendSession::new(suite, &[0; 32], ReceiverIndex(0));
     let mut datagram = vec![0; MESSAGE + OVERHEAD];
-    let round = |round: u64| {
+    let round = |_| {
         let begin = now();
-        for counter in 0..SEALS {
-            let header = Header {
-                receiver: ReceiverIndex(0),
-                counter: Counter(round * SEALS + counter),
-            };
+        for _ in 0..SEALS {
             // There is room for the message.
-            let _ = key.seal(header, &mut datagram);
+            let _ = session.seal(&mut datagram);
         }
         now().saturating_duration_since(begin)
     };

@@ -17,7 +17,7 @@ use weft_wire::packet::{HEADER_LEN, TAG_LEN};
 use super::VnetHeader;
 use super::flow::{Layout, MAX_SUPER_FRAME, PSH, TCP_FLAGS, finish_super_frame, is_same_flow, put};
 use super::shape::Shape;
-use crate::frames::pieces::MAX_GROWTH;
+use crate::pieces::MAX_GROWTH;
 
 /// Bytes before the frame in a *padded* frame, which can be sealed and cut into pieces where it is.
 pub const HEADROOM: usize = HEADER_LEN + SUPER_FRAME_LEN;

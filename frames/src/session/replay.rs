@@ -10,7 +10,7 @@
 
 use weft_wire::packet::Counter;
 
-use crate::frames::drop_reason::DropReason;
+use crate::drop_reason::DropReason;
 
 /// The counters received last.
 #[derive(Debug, Clone)]

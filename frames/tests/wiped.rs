@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
-use weft_router::session::{RecvSession, SendSession};
+use weft_frames::session::{RecvSession, SendSession};
 use weft_wire::control::Suite;
 use weft_wire::packet::ReceiverIndex;
 
