@@ -195,7 +195,7 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
         (weft_gateway::TABLE, weft_gateway::LIST_COMMAND),
         (weft_service::TABLE, weft_service::LIST_COMMAND),
     ] {
-        if ruleset::print(look).await.is_some() {
+        if ruleset::exists((table, look)).await {
             let removed = ruleset::remove(table).await;
             removed.with_context(|| format!("the nftables table {table} is still there"))?;
         }

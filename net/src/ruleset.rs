@@ -49,7 +49,7 @@ pub type Parts = BTreeMap<(u8, String), [String; 2]>;
 type Make = Arc<dyn Fn() -> Parts + Send + Sync>;
 
 /// The name of a table with its family, and words for `nft` that print a part of it if it is there.
-type Table = (&'static str, &'static [&'static str]);
+pub type Table = (&'static str, &'static [&'static str]);
 
 /// The table, as it was ordered last.
 #[derive(Debug)]
@@ -194,6 +194,11 @@ pub async fn print(words: &'static [&'static str]) -> Option<String> {
     nft::ask(words).await.ok()
 }
 
+/// Whether a table is there, and `nft` can list it.
+pub async fn exists((table, look): Table) -> bool {
+    !nfnetlink::lacks_table(table) && print(look).await.is_some()
+}
+
 /// Takes a table away now, and waits for that.
 ///
 /// # Errors
@@ -237,7 +242,7 @@ async fn keep(
     if orders.changed().await.is_err() {
         return;
     }
-    if print(look).await.is_some() {
+    if exists((table, look)).await {
         sleep_until(until).await;
     }
     // Subscribe before writing the rules, so that no change to them is missed.
@@ -259,7 +264,7 @@ async fn keep(
             before = Parts::new();
         }
         let known = std::mem::take(&mut before);
-        let was_there = !known.is_empty() || print(look).await.is_some();
+        let was_there = !known.is_empty() || exists((table, look)).await;
         if known.is_empty() {
             // All is written anew, whatever was changed until now.
             generation = nfnetlink::generation();

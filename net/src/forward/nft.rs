@@ -6,7 +6,7 @@
 //! Chains of the `bridge` family always see frames between ports. Not every kernel lets them match on a port's bridge,
 //! so their rules match weft's port names instead.
 
-use super::xtables::{self, Family, Filter, Kind};
+use super::xtables::{self, Filter, Kind};
 use super::{COMMENT, ForwardError, Forwarding, Pass, firewalld, printed, run};
 use crate::nfnetlink::generation;
 
@@ -84,9 +84,12 @@ pub(super) fn remove(bridge: &str, passes: &[Pass]) {
 /// Removes duplicates of a bridge's iptables rules: release 0.1.0 added one every second if it could not list them.
 pub(super) fn thin_out(bridge: &str) {
     let bridge = format!("\"{bridge}\"");
-    for family in ["ip", "ip6"] {
+    for family in xtables::FAMILIES {
+        if !family.has_nft_filter() {
+            continue;
+        }
         let chain = Chain {
-            family: family.to_owned(),
+            family: family.nft_name().to_owned(),
             table: "filter".to_owned(),
             name: xtables::DOCKER_USER.to_owned(),
             drops: false,
@@ -164,13 +167,9 @@ fn chains_in(listed: &str, hook: &str) -> Vec<Chain> {
 impl Chain {
     /// Whether it is one that iptables made.
     fn is_of(&self, filter: &Filter) -> bool {
-        let family = match filter.family {
-            Family::V4 => "ip",
-            Family::V6 => "ip6",
-        };
         let (table, name) = (self.table.as_str(), self.name.as_str());
         filter.kind == Kind::Nft
-            && self.family == family
+            && self.family == filter.family.nft_name()
             && (table, name) == ("filter", xtables::FORWARD)
     }
 

@@ -6,7 +6,7 @@ use std::fs;
 use std::process::Output;
 
 use super::{COMMENT, ForwardError, Forwarding, Pass, printed, refused, run};
-use crate::nfnetlink::generation;
+use crate::nfnetlink::{generation, lacks_table};
 
 /// An IP version; each has its own filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +36,19 @@ impl Family {
         };
         let names = fs::read_to_string(names);
         names.is_ok_and(|names| names.lines().any(|name| name == "filter"))
+    }
+
+    /// Whether the filter of iptables-nft is in use in this network namespace.
+    pub(super) fn has_nft_filter(self) -> bool {
+        generation().is_some() && !lacks_table(&format!("{} filter", self.nft_name()))
+    }
+
+    /// What nftables calls it.
+    pub(super) const fn nft_name(self) -> &'static str {
+        match self {
+            Self::V4 => "ip",
+            Self::V6 => "ip6",
+        }
     }
 
     const fn tool(self) -> &'static str {
@@ -81,7 +94,7 @@ impl Filter {
     pub(super) fn is_in_use(&self) -> bool {
         match self.kind {
             Kind::Legacy => self.family.has_legacy_filter(),
-            Kind::Nft => generation().is_some(),
+            Kind::Nft => self.family.has_nft_filter(),
         }
     }
 

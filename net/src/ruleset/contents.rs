@@ -1,5 +1,6 @@
 //! Listing an nftables table, to see later whether somebody has changed it.
 
+use crate::nfnetlink::lacks_table;
 use crate::nft;
 
 /// The most sets that are listed one by one, which spares listing the many elements of dynamic sets. Each takes a process
@@ -9,6 +10,9 @@ const MAX_SINGLE_LISTINGS: usize = 8;
 /// All that a table consists of, but for what packets write into its sets; none if there is no such table, or `nft` does not
 /// print it.
 pub(super) async fn contents((table, look): (&str, &[&str])) -> Option<String> {
+    if lacks_table(table) {
+        return None;
+    }
     let (family, name) = table.split_once(' ')?;
     let print = async |words: &[&str]| nft::ask(words).await.ok();
     let Some(mut contents) = print(&["-s", "-t", "list", "table", family, name]).await else {
