@@ -309,22 +309,19 @@ async fn keep(mut wanted: watch::Receiver<Wanted>, outcomes: watch::Sender<Outco
         let exposed = if is_left { before.exposed } else { now.exposed };
         before = Wanted { exposed, ..now };
         if changed {
-            // What is noted next is how it should stay.
             info!("the host's packet filter lets frames pass");
-        } else {
-            let _ = timeout_at(begun + MAX_CHECK_INTERVAL, async {
-                tokio::select! {
-                    () = changes.next() => {}
-                    // Never an error: whoever drops the sender ends this task.
-                    _ = wanted.changed() => {}
-                }
-            })
-            .await;
         }
-        // Rule changes come in bursts, and one check covers them all. Our own changes skip this delay.
-        let quiet = sleep(SETTLE_DELAY.max(rested - Instant::now()));
+        let due = async {
+            // After a change, the next check notes how it should stay.
+            if !changed {
+                let _ = timeout_at(begun + MAX_CHECK_INTERVAL, changes.next()).await;
+            }
+            // Rule changes come in bursts, and one check covers them all.
+            sleep(SETTLE_DELAY.max(rested - Instant::now())).await;
+        };
         tokio::select! {
-            () = quiet => {}
+            () = due => {}
+            // Somebody waits for our own changes. Never an error: whoever drops the sender ends this task.
             _ = wanted.changed() => {}
         }
     }

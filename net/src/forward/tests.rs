@@ -273,3 +273,20 @@ fn ipv6_packets_that_firewalld_takes_for_forged_are_told_of() {
         assert_eq!(check(), Ok(Forwarding::NotFiltered));
     });
 }
+
+#[test]
+fn a_new_bridge_does_not_wait_for_the_pause_between_checks() {
+    in_namespace(async |_, _| {
+        bridged_frames_are_filtered();
+        sh("iptables-nft -P FORWARD DROP");
+        // From here on, time passes only while the guard sleeps.
+        tokio::time::pause();
+        let begun = Instant::now();
+        let mut guard = Guard::start();
+        guard.outcomes.changed().await.unwrap();
+        guard.add("weft");
+        guard.outcomes.changed().await.unwrap();
+        assert!(sh("iptables-nft -S FORWARD").contains("-i weft -o weft"));
+        assert_eq!(begun.elapsed(), Duration::ZERO);
+    });
+}
