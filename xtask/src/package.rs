@@ -68,7 +68,8 @@ pub(crate) fn host() -> Result<String, String> {
 pub(crate) fn program() -> Result<PathBuf, String> {
     let host = host()?;
     let args = format!("build --profile dist --locked --bin weft --target {host}");
-    let flags = "-C target-feature=+crt-static";
+    // Frame pointers shorten the unwind tables, and let profilers walk the stack.
+    let flags = "-C target-feature=+crt-static -C force-frame-pointers=yes";
     cargo("build", &args).env("RUSTFLAGS", flags).run()?;
     let program = built(&format!("{host}/dist/weft"))?;
     println!("dist: target/{host}/dist/weft");
