@@ -44,11 +44,13 @@ pub(crate) fn run() -> Result<(), String> {
     ])?;
     let prometheus = prometheus::programs();
     let built = build()?;
-    let (computing, waiting): (Vec<_>, Vec<_>) =
+    let (computing, mut waiting): (Vec<_>, Vec<_>) =
         programs(&built).partition(|program| COMPUTING.contains(&program.name));
     if computing.len() != COMPUTING.len() {
         return Err(format!("cargo did not build all of {COMPUTING:?}"));
     }
+    // The other programs leave the processors nearly idle, so they go first, while there is computing to do.
+    waiting.sort_by_key(|program| program.name == "netns");
     let (beside, mut failures) = thread::scope(|scope| {
         // All at once, so that one program's last test leaves no processor idle.
         let steps = computing.iter().map(compute).chain([examples()]);
