@@ -34,6 +34,12 @@ while [ $# -gt 0 ]; do
   shift
 done
 [ -x "$harness/overlays.sh" ] || { echo "side-by-side.sh: the first argument must be the folder of overlays.sh" >&2; exit 2; }
+for tool in ip ping ethtool nft iperf3 sockperf python3; do
+  command -v $tool >/dev/null || {
+    echo "side-by-side.sh: there is no $tool: apt-get install iproute2 iputils-ping ethtool nftables iperf3 sockperf python3" >&2
+    exit 2
+  }
+done
 [ ${#parts[@]} -gt 0 ] || parts=(on off loss trusted)
 export PEERS=${PEERS:-$HOME/.cache/weft-bench}
 mkdir -p "$folder"
