@@ -293,7 +293,7 @@ fn a_full_range_says_what_is_waited_for_and_waiting_can_be_given_up() {
         ensure(found, format!("{pending:?}"))
     });
     let shown = lab.ok("host1", &["weft", "status", "ipam"]);
-    assert!(shown.contains("c7"), "{shown}");
+    assert!(shown.contains("c7 wants"), "{shown}");
     signal(waiting.id(), Signal::SIGTERM);
     assert_ne!(finish(waiting, "weft attach").code, Some(0));
     eventually("nothing waits any more", SOON, || {

@@ -101,5 +101,5 @@ fn a_damaged_state_file_is_mended_as_the_message_says() {
     ];
     lab.ok("host1", &edit);
     lab.ok("host1", &["weft", "launch"]);
-    assert!(lab.ok("host1", &["weft", "ps"]).contains("c1"));
+    assert!(lab.ok("host1", &["weft", "ps"]).contains("netns/c1"));
 }

@@ -50,7 +50,7 @@ fn a_container_is_back_whatever_becomes_of_its_interface() {
         });
     }
     let shown = lab.ok("host1", &["weft", "ps"]);
-    assert!(shown.contains("c1"), "{shown}");
+    assert!(shown.contains("netns/c1"), "{shown}");
     // While no router is there nobody does it, and the next one does.
     lab.ok("host1", &["weft", "stop"]);
     lab.ok("c1", &["ip", "addr", "flush", "dev", "ethwe"]);
