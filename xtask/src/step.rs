@@ -65,6 +65,17 @@ impl Step {
         self.run_with(Command::status)
     }
 
+    /// Runs it and returns its standard output.
+    pub(crate) fn output(mut self) -> Result<String, String> {
+        let mut printed = Vec::new();
+        self.run_with(|command| {
+            let output = command.stderr(Stdio::inherit()).output()?;
+            printed = output.stdout;
+            Ok(output.status)
+        })?;
+        Ok(String::from_utf8_lossy(&printed).into_owned())
+    }
+
     /// Runs a measurement and returns the number of checks that its last line reports.
     pub(crate) fn count_checks(mut self) -> Result<u64, String> {
         let mut last = String::new();

@@ -1,15 +1,16 @@
 //! `cargo xtask test`: all tests, in two lanes.
 //!
-//! Tests with namespaces and sockets mostly wait, and cargo runs one test program at a time. So those that only compute
-//! run beside them, at the lowest priority, where they make nobody miss a deadline.
+//! Tests with namespaces and sockets mostly wait, so they run one program at a time, the longest as soon as it is
+//! built. Building the others, and the tests that only compute, go on beside them at the lowest priority, where they
+//! make nobody miss a deadline.
 
+use std::env;
 use std::num::NonZeroUsize;
 use std::path::Path;
-use std::process::Stdio;
-use std::{env, thread};
+use std::thread::{self, ScopedJoinHandle};
 
-use crate::step::Step;
-use crate::{command, install_packages, prometheus};
+use crate::step::{Step, cargo};
+use crate::{install_packages, prometheus};
 
 /// The test programs that compute for long, and neither wait nor look at the clock.
 const COMPUTING: &[&str] = &[
@@ -19,6 +20,12 @@ const COMPUTING: &[&str] = &[
     "weft_ipam",
     "weft_router",
 ];
+
+/// The test program that waits longest.
+const LONGEST: &str = "netns";
+
+/// Cargo's arguments to build what `cargo test` would run, and to say where that is.
+const BUILD: &str = "test --workspace --locked --no-run --message-format json-render-diagnostics";
 
 /// How many tests of one program run at a time.
 const TEST_THREADS: &str = "RUST_TEST_THREADS";
@@ -42,44 +49,51 @@ pub(crate) fn run() -> Result<(), String> {
         ("sysctl", "procps"),
         ("strace", "strace"),
     ])?;
-    let prometheus = prometheus::programs();
-    let built = build()?;
-    let (computing, mut waiting): (Vec<_>, Vec<_>) =
-        programs(&built).partition(|program| COMPUTING.contains(&program.name));
-    if computing.len() != COMPUTING.len() {
-        return Err(format!("cargo did not build all of {COMPUTING:?}"));
-    }
-    // The other programs leave the processors nearly idle, so they go first, while there is computing to do.
-    waiting.sort_by_key(|program| program.name == "netns");
-    let (beside, mut failures) = thread::scope(|scope| {
-        // All at once, so that one program's last test leaves no processor idle.
-        let steps = computing.iter().map(compute).chain([examples()]);
-        let beside: Vec<_> = steps.map(|step| scope.spawn(|| step.run_aside())).collect();
-        let run = |program| wait_for(program, prometheus.as_deref()).err();
-        let failures: Vec<String> = waiting.iter().filter_map(run).collect();
-        let beside: Result<Vec<_>, _> = beside.into_iter().map(|step| step.join()).collect();
-        (beside, failures)
+    let (built, prometheus) = thread::scope(|scope| {
+        let prometheus = scope.spawn(prometheus::programs);
+        let build = cargo("build", BUILD).args(["--test", LONGEST]);
+        (build.output(), join(prometheus))
     });
-    for (printed, done) in beside.map_err(|_| "a thread ended")? {
-        print!("{printed}");
-        failures.extend(done.err());
-    }
+    let (built, prometheus) = (built?, prometheus?);
+    let longest = programs(&built)
+        .next()
+        .ok_or(format!("cargo did not build {LONGEST}"))?;
+    let failures = run_all(&longest, prometheus.as_deref())?;
     match failures.is_empty() {
         true => Ok(()),
         false => Err(failures.join("; ")),
     }
 }
 
-/// Builds what `cargo test` would run, and returns cargo's messages about it.
-fn build() -> Result<String, String> {
-    let args = "test --workspace --locked --no-run --message-format json-render-diagnostics";
-    let mut cargo = command("cargo");
-    cargo.args(args.split(' ')).stderr(Stdio::inherit());
-    let output = cargo.output().map_err(|error| format!("cargo: {error}"))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err("the tests do not build".to_owned()),
-    }
+/// Runs the longest program, builds and runs the others, and returns which have failed.
+fn run_all(longest: &Program<'_>, prometheus: Option<&Path>) -> Result<Vec<String>, String> {
+    let run = |program: &Program<'_>| wait_for(program, prometheus).err();
+    thread::scope(|scope| {
+        let longest = scope.spawn(|| run(longest));
+        let build = lowest_priority("build the other tests", "cargo");
+        let built = build.args(BUILD.split(' ')).args(["--quiet"]).output()?;
+        let others = programs(&built).filter(|program| program.name != LONGEST);
+        let (computing, waiting): (Vec<_>, Vec<_>) =
+            others.partition(|program| COMPUTING.contains(&program.name));
+        if computing.len() != COMPUTING.len() {
+            return Err(format!("cargo did not build all of {COMPUTING:?}"));
+        }
+        // All at once, so that one program's last test leaves no processor idle.
+        let steps = computing.iter().map(compute).chain([examples()]);
+        let beside: Vec<_> = steps.map(|step| scope.spawn(|| step.run_aside())).collect();
+        let mut failures = Vec::from_iter(join(longest)?);
+        failures.extend(waiting.iter().filter_map(run));
+        for step in beside {
+            let (printed, done) = join(step)?;
+            print!("{printed}");
+            failures.extend(done.err());
+        }
+        Ok(failures)
+    })
+}
+
+fn join<T>(thread: ScopedJoinHandle<'_, T>) -> Result<T, String> {
+    thread.join().map_err(|_| "a thread panicked".to_owned())
 }
 
 /// The test programs that cargo's messages name.
