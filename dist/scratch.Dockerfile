@@ -17,7 +17,7 @@ RUN set -e; mkdir -p /image/host /image/run; cd /usr/sbin; \
 
 FROM scratch
 COPY --from=tools /image /
-COPY target/*/dist/weft /usr/local/bin/weft
+COPY target/*/release/weft /usr/local/bin/weft
 ENV WEFT_RESOLV_CONF=/host/etc/resolv.conf
 ENTRYPOINT ["/usr/local/bin/weft"]
 CMD ["launch", "--foreground"]

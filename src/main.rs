@@ -31,21 +31,6 @@ struct Weft {
     command: Command,
 }
 
-/// [`Weft`] with `lab` alone. A lab starts the program for each place and step, and defining the other commands would
-/// take half of that time.
-#[derive(Parser)]
-struct LabAlone {
-    #[command(flatten)]
-    global: GlobalArgs,
-    #[command(subcommand)]
-    command: LabCommand,
-}
-
-#[derive(Subcommand)]
-enum LabCommand {
-    Lab(LabArgs),
-}
-
 #[derive(Subcommand)]
 enum Command {
     Launch(Box<LaunchArgs>),
@@ -80,9 +65,6 @@ fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = called_by_docker(&words) {
         return code;
-    }
-    if let Some(args) = lab_args(&words) {
-        return weft_lab::run(args);
     }
     let asked = values::parse::<Weft>(&words).unwrap_or_else(|error| {
         // Weave Net scripts expect a single exit code for all errors.
@@ -128,13 +110,6 @@ fn main() -> ExitCode {
         true => exit::ALREADY_RUNNING.into(),
         false => exit::ERROR.into(),
     }
-}
-
-/// The arguments of a valid `weft lab …`. Help and errors are left to the whole definition.
-fn lab_args(words: &[OsString]) -> Option<LabArgs> {
-    words.get(1).filter(|word| *word == "lab")?;
-    let LabCommand::Lab(args) = values::parse::<LabAlone>(words).ok()?.parsed.command;
-    Some(args)
 }
 
 /// Parses the arguments of `launch` again, since the configuration file may have changed.

@@ -47,8 +47,6 @@ use weft_dataplane::{DataPlane, Forwarding};
 
 /// Inputs that may wait for the node; a sender waits when there are more.
 const MAX_INPUTS: usize = 1024;
-/// When startup is surely over.
-const STARTUP_TIME: Duration = Duration::from_secs(10);
 /// How long an exiting router waits for firewall tools that it started. Less than its successor waits for the lock.
 const TOOLS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -194,7 +192,6 @@ async fn start(
     proxy::keep_running(socket, &args.host, &args.weave.proxy_flags);
     tokio::spawn(announce(DockerSockets::expected(args, socket)));
     info!(name = %config.name, nickname = %config.nickname, port = config.mesh.port, "weft {} is up", config.version);
-    tokio::spawn(release_startup_memory());
     let kubernetes = config.kubernetes.clone();
     let kubernetes = kubernetes.map(|config| Kubernetes::start(config, inputs_in.clone()));
     let kubernetes = kubernetes.transpose()?;
@@ -433,14 +430,6 @@ fn start_plugin(args: &LaunchArgs, socket: &Path) {
         info!("no Docker on this host: the network plugin will start once Docker is installed");
     }
     plugin::keep_running(socket.to_owned(), host, args.log_level);
-}
-
-/// Releases the memory that only startup needed, once startup is over.
-async fn release_startup_memory() {
-    tokio::time::sleep(STARTUP_TIME).await;
-    if let Err(error) = weft_net::program::release_code_pages() {
-        debug!(%error, "the memory of the startup code cannot be released");
-    }
 }
 
 fn random_seed() -> anyhow::Result<[u8; 32]> {

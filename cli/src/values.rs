@@ -60,7 +60,7 @@ fn parse_with<P: Parser>(
     file: impl FnOnce() -> anyhow::Result<ConfigFile>,
 ) -> Result<ParsedCommand<P>, Error> {
     let mut variables = Variables::default();
-    let definition = only_named(P::command(), words);
+    let definition = P::command();
     let clean = match lenient(definition.clone()).try_get_matches_from(words) {
         Ok(matches) => {
             let file = config_file(&definition, &matches, file)?;
@@ -79,8 +79,8 @@ fn parse_with<P: Parser>(
         P::from_arg_matches_mut(&mut matches).map(|parsed| (parsed, settings))
     };
     let (parsed, settings) = parse_strictly(&definition).or_else(|_| {
-        // Help and suggestions speak of the other commands too.
-        let definition = examples::add(P::command());
+        // Only the help needs the examples.
+        let definition = examples::add(definition.clone());
         parse_strictly(&definition).map_err(|error| {
             help(definition.clone(), words)
                 .or_else(|| suggestions::for_unknown_command(&error, &definition, words))
@@ -91,23 +91,6 @@ fn parse_with<P: Parser>(
         parsed,
         variables,
         settings,
-    })
-}
-
-/// The definition with an empty command in place of each that the words do not name. Copying and adapting all of them
-/// would take most of a short command's time.
-fn only_named(command: Command, words: &[OsString]) -> Command {
-    let is_named = |name: &str| words.iter().any(|word| word == name);
-    command.mut_subcommands(|sub| {
-        let name = sub.get_name();
-        // `reset` reads the settings of `launch`.
-        let is_needed = is_named(name)
-            || sub.get_all_aliases().any(is_named)
-            || (name == LAUNCH && is_named(RESET));
-        match is_needed {
-            true => only_named(sub, words),
-            false => Command::new(name.to_owned()),
-        }
     })
 }
 

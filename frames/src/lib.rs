@@ -8,8 +8,7 @@
 //! | [`fragment`], [`pieces`] | splitting what is too long for the path, before or after it is sealed |
 //! | [`session`] | sealing and opening datagrams |
 //!
-//! Nothing here opens a socket or reads a clock. The data plane's threads call it for every frame, so release builds
-//! optimise this crate for speed.
+//! Nothing here opens a socket or reads a clock. The data plane's threads call it for every frame.
 #![forbid(unsafe_code)]
 
 pub mod aead_key;

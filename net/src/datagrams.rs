@@ -36,7 +36,6 @@ const TRAIN_PAYLOAD: usize = 64_200;
 const MIN_HEADERS: usize = 14 + 20 + 20;
 
 /// How many TCP frames of this length make a super-frame that fills one batch; at least one.
-#[inline]
 pub fn frames_per_train(frame_len: usize) -> usize {
     let payload = frame_len.saturating_sub(MIN_HEADERS).max(1);
     (TRAIN_PAYLOAD / payload).clamp(1, MAX_TRAIN)
@@ -64,7 +63,6 @@ pub struct UdpPath {
 }
 
 impl From<SocketAddr> for UdpPath {
-    #[inline]
     fn from(to: SocketAddr) -> Self {
         Self { to, from: None }
     }
@@ -75,7 +73,6 @@ impl From<SocketAddr> for UdpPath {
 ///
 /// If the kernel refuses the train as such (a datagram is too long for a link, a link without checksums),
 /// they are sent one by one.
-#[inline]
 pub fn send_train(socket: &UdpSocket, train: &[u8], size: usize, way: UdpPath) -> Sent {
     let count = train.len().div_ceil(size.max(1));
     if count > 1 {
@@ -110,7 +107,6 @@ pub fn send_train(socket: &UdpSocket, train: &[u8], size: usize, way: UdpPath) -
 ///
 /// # Errors
 /// What the kernel said.
-#[inline]
 pub fn send_from(socket: &UdpSocket, datagram: &[u8], way: UdpPath) -> io::Result<()> {
     match send_message(socket, datagram, None, way) {
         // The kernel returns this error for a source address that is not local.
@@ -122,7 +118,6 @@ pub fn send_from(socket: &UdpSocket, datagram: &[u8], way: UdpPath) -> io::Resul
 }
 
 /// Sends bytes in one call, as datagrams of this `size` if there is one.
-#[inline]
 fn send_message(
     socket: &UdpSocket,
     bytes: &[u8],
@@ -185,7 +180,6 @@ struct ControlMessages {
 
 impl ControlMessages {
     /// Appends a message, if there is room for it.
-    #[inline]
     fn push<T: Copy>(&mut self, level: i32, kind: i32, value: T) {
         // SAFETY: these only do arithmetic.
         let (space, whole) = unsafe {
@@ -216,7 +210,6 @@ fn is_invalid(error: &io::Error) -> bool {
 }
 
 /// Whether the socket buffer is full; sending one by one would fail too.
-#[inline]
 fn no_room(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock || error.raw_os_error() == Some(libc::ENOBUFS)
 }

@@ -23,9 +23,6 @@
 //! * [`busy_resources`]: waits for what an exiting router still holds.
 //! * [`executor`]: a thread's tokio runtime; [`files`]: deleting, replacing and locking files; [`process`]: `/proc`.
 //!
-//! This crate is not optimised in a release build. What every frame passes is marked `#[inline]`, so that it is compiled
-//! with the data plane, which is.
-//!
 //! Invariant: this is the only crate with `unsafe`, and in it only the files that say so.
 #![deny(unsafe_op_in_unsafe_fn)]
 
@@ -61,7 +58,6 @@ pub mod packet;
 pub mod ports;
 pub mod priority;
 pub mod process;
-pub mod program;
 pub mod resolver_address;
 pub mod ruleset;
 pub mod sandbox;

@@ -159,13 +159,11 @@ impl Tap {
     }
 
     /// The first queue, and the only one unless more were asked for.
-    #[inline]
     pub fn queue(&self) -> &Queue {
         &self.queues[0]
     }
 
     /// All queues. Each must be read, or the flows hashed to it stall.
-    #[inline]
     pub fn queues(&self) -> &[Queue] {
         &self.queues
     }
@@ -174,7 +172,6 @@ impl Tap {
     ///
     /// # Errors
     /// If the device is down or gone, has no room, or the header does not fit the frame.
-    #[inline]
     pub fn send(&self, header: &[u8; HEADER_LEN], frame: &[u8]) -> io::Result<()> {
         self.send_vectored([header, frame])
     }
@@ -183,7 +180,6 @@ impl Tap {
     ///
     /// # Errors
     /// As there. A frame of more than 64 KiB also fails before Linux 6.6, and when memory is fragmented.
-    #[inline]
     pub fn send_vectored<const N: usize>(&self, parts: [&[u8]; N]) -> io::Result<()> {
         let parts = parts.map(IoSlice::new);
         let queue = self.detached.as_ref().unwrap_or(self.queue());
@@ -191,7 +187,6 @@ impl Tap {
     }
 
     /// Whether the kernel segments super-frames of UDP datagrams that are sent to it (since Linux 6.2).
-    #[inline]
     pub fn segments_udp(&self) -> bool {
         self.segments_udp
     }

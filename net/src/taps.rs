@@ -64,7 +64,6 @@ impl<'a> Taps<'a> {
 
     /// Waits until a TAP has a frame or is gone, or until the deadline, if any. Returns whether the waker ended the
     /// wait.
-    #[inline]
     pub fn wait(&mut self, until: Option<Instant>) -> bool {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         // In whole milliseconds, and one more, so that the time is over then.
@@ -80,13 +79,11 @@ impl<'a> Taps<'a> {
     }
 
     /// Whether each TAP, in order, is ready to read.
-    #[inline]
     pub fn ready(&self) -> impl Iterator<Item = bool> {
         self.polled.iter().skip(1).map(is_ready)
     }
 }
 
-#[inline]
 fn is_ready(polled: &PollFd<'_>) -> bool {
     polled.any().unwrap_or(true)
 }

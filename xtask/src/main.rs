@@ -24,6 +24,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::{env, io, thread};
 
+use rustix::fs::{FlockOperation, flock};
+
 use crate::step::{Step, cargo};
 
 const USAGE: &str = "\
@@ -50,10 +52,10 @@ cargo xtask docker-bench
                     how much longer `docker run` takes with weft (root, some minutes)
 cargo xtask scale [--peers N,…]
                     what so many routers cost: simulated, and up to 50 of them real ones, too (root)
-cargo xtask dist    the program of the packages: small, and for every distribution
+cargo xtask dist    the program of the packages: static, for every distribution
 cargo xtask deb|rpm a package for Debian and Ubuntu, or for Fedora and RHEL, in target/
 cargo xtask lint    fmt, clippy, docs, deny, the unit for systemd
-cargo xtask msrv    whether the oldest supported compiler, that of Debian 13, accepts the program
+cargo xtask msrv    whether the oldest supported compiler, that of Debian 13, accepts the program and its tests
 cargo xtask bench [--instructions] [NAME]
                     how long each step of a frame's way takes, or how many instructions, counted by valgrind; only
                     benches with NAME in theirs, if it is given
@@ -206,13 +208,14 @@ fn lint() -> Result<(), String> {
     cargo("licences, bans, sources", deny).run()
 }
 
-/// Checks the program with Debian 13's compiler. Dependencies do not always declare that they need a newer one.
+/// Checks the program, its tests and these tasks with Debian 13's compiler. Dependencies do not always declare that they need a newer one.
 fn msrv() -> Result<(), String> {
     const RUSTC: &str = "usr/bin/rustc";
     let root = debian::cache("rustc-trixie")?;
     debian::unpack_whole("trixie", &["rustc"], &root)?;
     debian::take_own_libraries(&root, RUSTC)?;
-    let check = cargo("msrv", "check --locked --target-dir target/msrv");
+    let check = cargo("msrv", "check --workspace --all-targets --locked");
+    let check = check.args(["--target-dir", "target/msrv"]);
     check.env("RUSTC", root.join(RUSTC)).run()
 }
 
@@ -247,8 +250,9 @@ fn write_file(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), String> {
 
 /// Waits for the lock on a file, and holds it until the result is dropped.
 fn lock(path: &Path) -> Result<File, String> {
-    let file = File::create(path).and_then(|file| file.lock().map(|()| file));
-    file.map_err(|error| error.to_string())
+    let file = File::create(path).map_err(failed_at(path))?;
+    flock(&file, FlockOperation::LockExclusive).map_err(|error| failed_at(path)(error.into()))?;
+    Ok(file)
 }
 
 /// Works on all items at once, each in its own thread, and waits for all. The first item's error wins.

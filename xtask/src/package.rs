@@ -64,15 +64,15 @@ pub(crate) fn host() -> Result<String, String> {
         .ok_or_else(|| "rustc does not say for which platform it builds".to_owned())
 }
 
-/// Builds the program as packages have it, small and without the need of any library, and says where it is.
+/// Builds the program as packages have it, without the need of any library, and says where it is.
 pub(crate) fn program() -> Result<PathBuf, String> {
     let host = host()?;
-    let args = format!("build --profile dist --locked --bin weft --target {host}");
-    // Frame pointers shorten the unwind tables, and let profilers walk the stack.
+    let args = format!("build --release --locked --bin weft --target {host}");
+    // Frame pointers let profilers walk the stack.
     let flags = "-C target-feature=+crt-static -C force-frame-pointers=yes";
     cargo("build", &args).env("RUSTFLAGS", flags).run()?;
-    let program = built(&format!("{host}/dist/weft"))?;
-    println!("dist: target/{host}/dist/weft");
+    let program = built(&format!("{host}/release/weft"))?;
+    println!("dist: target/{host}/release/weft");
     Ok(program)
 }
 

@@ -87,7 +87,6 @@ impl Inbox {
     ///
     /// # Errors
     /// The kernel's error, which may concern an earlier, undelivered datagram.
-    #[inline]
     pub fn receive(&mut self, socket: &UdpSocket, wait: bool) -> io::Result<()> {
         self.received.clear();
         self.make_room();
@@ -126,7 +125,6 @@ impl Inbox {
     }
 
     /// Prepares the buffers for the next batches.
-    #[inline]
     fn make_room(&mut self) {
         let rooms = self.room.chunks_exact_mut(ROOM);
         let places = rooms.zip(&mut self.places).take(self.most);
@@ -144,7 +142,6 @@ impl Inbox {
     }
 
     /// The received batches in order of arrival, each with its consecutive datagrams.
-    #[inline]
     pub fn trains(&mut self) -> impl ExactSizeIterator<Item = (Received, &mut [u8])> {
         let rooms = self.room.chunks_exact_mut(ROOM);
         let trains = self.received.iter().zip(rooms);
@@ -153,7 +150,6 @@ impl Inbox {
 }
 
 /// Reads the metadata of a received batch.
-#[inline]
 fn read(message: &libc::mmsghdr, place: &Place) -> io::Result<Received> {
     let mut sender = SockAddrStorage::zeroed();
     // SAFETY: it is room for such an address, and the kernel has written one of this length.
@@ -174,7 +170,6 @@ fn read(message: &libc::mmsghdr, place: &Place) -> io::Result<Received> {
 }
 
 /// Reads the control messages: the length of each datagram in a batch, and the destination address.
-#[inline]
 fn note_control(message: &libc::msghdr, received: &mut Received) {
     // SAFETY: the message is one the kernel has filled in, its control buffer still there; the library's
     // functions stay inside of it, and what is read is as long as the kernel writes it for its kind.

@@ -58,7 +58,6 @@ impl Queue {
     ///
     /// # Errors
     /// If the device is gone.
-    #[inline]
     pub fn recv(&self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
             // The caller has usually just found the queue empty, so wait before reading.
@@ -76,7 +75,6 @@ impl Queue {
     ///
     /// # Errors
     /// If the device is gone.
-    #[inline]
     pub fn recv_now(&self, buf: &mut [u8]) -> io::Result<Option<usize>> {
         let read = match self.polled {
             true => (&self.file).read(buf),
@@ -88,7 +86,6 @@ impl Queue {
         }
     }
 
-    #[inline]
     fn read_now(&self, buf: &mut [u8]) -> io::Result<usize> {
         let part = libc::iovec {
             iov_base: buf.as_mut_ptr().cast(),
@@ -101,7 +98,6 @@ impl Queue {
     }
 
     /// Waits until a frame or an error can be read.
-    #[inline]
     fn wait(&self) -> io::Result<()> {
         let mut polled = [PollFd::new(self.as_fd(), PollFlags::POLLIN)];
         match poll(&mut polled, PollTimeout::NONE) {
@@ -112,14 +108,12 @@ impl Queue {
 }
 
 impl AsFd for Queue {
-    #[inline]
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
     }
 }
 
 /// Whether a read failed only because there was no frame.
-#[inline]
 fn is_empty(error: &io::Error) -> bool {
     [io::ErrorKind::WouldBlock, io::ErrorKind::Interrupted].contains(&error.kind())
 }
