@@ -441,6 +441,26 @@ mod tests {
     }
 
     #[test]
+    fn a_state_of_release_0_2_0_is_read_whole_and_written_the_same() {
+        let recorded = include_str!("state/released-0.2.0.json");
+        let mut state: State = serde_json::from_str(recorded).unwrap();
+        assert_eq!(check::problems(&state), Vec::<String>::new());
+        let name = state.identity().unwrap().peer_name();
+        assert_eq!(name.to_string(), "9a:b2:9d:30:02:68");
+        let kinds = [&state.policies, &state.gateways, &state.services];
+        assert_eq!(kinds.map(BTreeMap::len), [1; 3]);
+        assert_eq!((state.passwords.len(), state.operator_labels.len()), (2, 1));
+        for pool in state.pools.values_mut() {
+            *pool = PoolState::new(&pool.saved().unwrap());
+        }
+        // The record is indented less, and names no machine so that every host takes it for its own.
+        let written = serde_json::to_string_pretty(&state).unwrap();
+        let written = written.lines().map(str::trim);
+        let written: Vec<_> = written.filter(|l| *l != "\"machine\": null,").collect();
+        assert_eq!(written, recorded.lines().map(str::trim).collect::<Vec<_>>());
+    }
+
+    #[test]
     fn the_key_is_found_again() {
         let state = sample();
         let again = state.identity().unwrap();

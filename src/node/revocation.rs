@@ -41,6 +41,12 @@ struct Revocation {
     staying: BTreeSet<PeerName>,
 }
 
+impl Revocation {
+    fn emit(&self) -> serde_json::Result<Vec<u8>> {
+        Ok([header(REVOCATION, 0), serde_json::to_vec(self)?].concat())
+    }
+}
+
 impl Node {
     /// Revokes hosts by name or nickname, and switches all others to this password.
     pub(super) fn revoke(
@@ -119,8 +125,7 @@ impl Node {
         warn!(%id, gone = ?revocation.gone, "hosts were revoked, and the password of the network has changed");
         self.peer.router.keep_only(&revocation.staying, now);
         self.peer.router.forget_peers(&revocation.gone, now);
-        if let Ok(text) = serde_json::to_vec(&revocation) {
-            let body = [header(REVOCATION, 0), text].concat();
+        if let Ok(body) = revocation.emit() {
             for neighbour in self.peer.router.connected() {
                 if let Err(error) = self.peer.router.send_urgent(neighbour, body.clone(), now) {
                     warn!(peer = %neighbour, %error, "a neighbour was not sent the new password");
@@ -151,5 +156,20 @@ impl Node {
         );
         Failure::taken(error)
             .hint("upgrade them, or launch them without --name; with --force they are out until they are launched with the new password")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revocation_of_release_0_2_0_is_read_whole_and_written_the_same() {
+        let recorded = include_bytes!("released/revocation-0.2.0.bin");
+        let text = recorded.strip_prefix(&*header(REVOCATION, 0)).unwrap();
+        let revocation: Revocation = serde_json::from_slice(text).unwrap();
+        let id = key_from_hex(&revocation.key).unwrap().id();
+        assert_eq!(id.to_string(), "bc9859f9");
+        assert_eq!(revocation.emit().unwrap(), recorded);
     }
 }

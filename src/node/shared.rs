@@ -175,3 +175,62 @@ impl Published {
         self.0 = entries;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use weft_gateway::Gateway;
+    use weft_gossip::Kind;
+    use weft_policy::Policy;
+    use weft_service::Service;
+
+    use super::*;
+
+    /// What one router of release 0.2.0 published, a key and its value on each line.
+    const RECORDED: &str = include_str!("released/gossip-0.2.0.txt");
+
+    fn rewritten<T: Object>(id: &str, manifest: &str) -> String {
+        let object = T::parse(manifest).unwrap();
+        assert_eq!(object.id().to_string(), id);
+        object.manifest()
+    }
+
+    #[test]
+    fn gossip_of_release_0_2_0_is_read_whole_and_written_the_same() {
+        let mut kinds = BTreeSet::new();
+        for line in RECORDED.lines() {
+            let (key, value) = line.split_once(' ').unwrap_or((line, ""));
+            let mut entry = Entry::parse(key, value).unwrap().unwrap();
+            if let Entry::Shared(kind, id, revision) = &mut entry {
+                let rewrite = match kind {
+                    Kind::Policy => rewritten::<Policy>,
+                    Kind::Gateway => rewritten::<Gateway>,
+                    Kind::Service => rewritten::<Service>,
+                };
+                let manifest = revision.manifest.take();
+                revision.manifest = manifest.map(|manifest| rewrite(id, &manifest).into());
+            }
+            assert_eq!(entry.encode(), Ok((key.to_owned(), value.to_owned())));
+            kinds.extend(key.split('/').next());
+        }
+        let all = "carrier container gateway link mac name net password peer policy ring service";
+        assert_eq!(kinds, all.split(' ').collect());
+    }
+
+    fn saved_again<T: Object + Clone>(recorded: &BTreeMap<String, SharedState>) {
+        let mut objects = SharedObjects::<T>::at_start(recorded);
+        assert_eq!(objects.all().count(), recorded.len());
+        objects.unkept = objects.all().map(|object| object.id().clone()).collect();
+        let mut saved = BTreeMap::new();
+        objects.keep(&mut saved);
+        assert_eq!(&saved, recorded);
+    }
+
+    #[test]
+    fn objects_in_a_state_of_release_0_2_0_are_in_force_and_saved_the_same() {
+        let state = include_str!("../state/released-0.2.0.json");
+        let state: crate::state::State = serde_json::from_str(state).unwrap();
+        saved_again::<Policy>(&state.policies);
+        saved_again::<Gateway>(&state.gateways);
+        saved_again::<Service>(&state.services);
+    }
+}

@@ -6,12 +6,13 @@ use std::time::Duration;
 use super::load::{HOSTS, Load};
 use super::support::{Lab, SOON, WEFT, ensure, eventually, possible};
 
-/// The program of the last release. Without it this one takes its own place, which is a restart.
-fn released() -> String {
-    env::var("WEFT_RELEASED").unwrap_or_else(|_| WEFT.to_owned())
+/// The programs of earlier releases. Without any this one takes their place, which is a restart.
+fn released() -> Vec<String> {
+    let programs = env::var("WEFT_RELEASED").unwrap_or_else(|_| WEFT.to_owned());
+    programs.split(':').map(str::to_owned).collect()
 }
 
-/// The last release does not wait for a TAP with several queues that is still in use. It does wait for the lock.
+/// Release 0.1.0 does not wait for a TAP with several queues that is still in use. It does wait for the lock.
 #[test]
 fn a_router_that_is_slow_to_exit_keeps_its_state_locked_as_long_as_its_tap() {
     if !possible() {
@@ -29,20 +30,26 @@ fn hosts_are_upgraded_and_taken_back_one_by_one_under_traffic() {
     if !possible() {
         return;
     }
-    let before = released();
+    for before in released() {
+        println!("from and to {before}");
+        upgrade_and_take_back(&before);
+    }
+}
+
+fn upgrade_and_take_back(before: &str) {
     let lab = Lab::bare("upgrade", HOSTS, 1);
     for n in 1..=HOSTS {
-        lab.ok(&format!("host{n}"), &[&before, "launch", "host1", "host2"]);
+        lab.ok(&format!("host{n}"), &[before, "launch", "host1", "host2"]);
     }
-    let load = Load::start(&lab, &before);
-    for program in [WEFT, &before] {
+    let load = Load::start(&lab, before);
+    for program in [WEFT, before] {
         for n in 1..=HOSTS {
             let host = format!("host{n}");
             lab.ok(&host, &[program, "stop"]);
             // The last host's TAP changes between one queue and several.
             let threads = format!("WEFT_THREADS={}", if n == HOSTS { 2 } else { 1 });
             if n == HOSTS && program != WEFT {
-                // As CHANGELOG.md says: now and then the last release fails to replace it.
+                // As CHANGELOG.md says: now and then release 0.1.0 fails to replace it.
                 lab.ok(&host, &["ip", "link", "delete", "weft-tap"]);
             }
             lab.ok(
