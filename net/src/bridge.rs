@@ -35,7 +35,7 @@ use crate::links::{
     port_options,
 };
 use crate::netlink::{NetlinkResultExt, attribute};
-use crate::{Netlink, NetlinkError};
+use crate::{Netlink, NetlinkError, link_local};
 
 /// The desired configuration of a bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -246,10 +246,12 @@ pub async fn add_address(
     addr: IpAddr,
     prefix: u8,
 ) -> Result<(), NetlinkError> {
-    if addr.is_ipv6() {
-        allow_ipv6(bridge);
+    if addr.is_ipv4() {
+        return netlink.add_address(bridge, addr, prefix).await;
     }
-    netlink.add_address(bridge, addr, prefix).await
+    allow_ipv6(bridge);
+    netlink.add_address(bridge, addr, prefix).await?;
+    link_local::reconcile(netlink, bridge).await
 }
 
 /// Enables IPv6 on a bridge even if the host disables it for all links.
@@ -263,7 +265,7 @@ pub(crate) fn allow_ipv6(bridge: &str) {
     }
 }
 
-/// Removes an address from a link, whatever its prefix. Succeeds if it is already absent.
+/// Removes an address from a bridge, whatever its prefix. Succeeds if it is already absent.
 pub async fn remove_address(
     netlink: &Netlink,
     name: &str,
@@ -273,6 +275,9 @@ pub async fn remove_address(
         if has == addr {
             netlink.del_address(name, addr, prefix).await?;
         }
+    }
+    if addr.is_ipv6() {
+        link_local::reconcile(netlink, name).await?;
     }
     Ok(())
 }

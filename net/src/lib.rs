@@ -43,6 +43,7 @@ pub mod files;
 pub mod forward;
 pub mod gateway;
 pub mod host_lookup;
+mod link_local;
 mod links;
 pub mod masquerade;
 pub mod mounts;

@@ -26,6 +26,7 @@ use weft_wire::resolution::announcement;
 
 use crate::bridge::allow_ipv6;
 use crate::forward::ipv4;
+use crate::link_local;
 use crate::packet::PacketSender;
 use crate::watch_channel::send_if_new;
 use crate::{Netlink, NetlinkError};
@@ -178,7 +179,13 @@ impl Worker {
                 debug!(%addr, link, %error, "a gateway's address stays until it expires");
             }
         }
+        let has_changed = self.temporary != temporary;
         self.temporary = temporary;
+        if has_changed {
+            if let Err(error) = link_local::reconcile(&self.netlink, &self.bridge).await {
+                debug!(%error, "the bridge's link-local address is left to the next repair");
+            }
+        }
         self.failed.retain(|name, _| instances.contains_key(name));
         Ok(found)
     }

@@ -42,7 +42,7 @@ use crate::fdb::fdb_replace;
 use crate::links::{group_of, is_kind, name_of};
 use crate::notices::Notices;
 use crate::watch_channel::{send_if_new, send_trouble};
-use crate::{Netlink, NetlinkError, bridge_link};
+use crate::{Netlink, NetlinkError, bridge_link, link_local};
 use containers::{Containers, Ports};
 use faults::{Fault, HostLinks, Names};
 use repair_backoff::RepairBackoff;
@@ -207,6 +207,7 @@ impl Reconciler {
                 let ports = containers::ports(&seen.links, &desired);
                 send_if_new(&self.ports, ports);
                 self.put_routes_back(&desired).await;
+                self.repair_link_local(&seen.links, &desired).await?;
                 let there: BTreeSet<String> = faults.iter().map(Fault::to_string).collect();
                 self.refusals.retain(|thing, _| there.contains(thing));
                 return Ok(faults.iter().map(|fault| self.explain(fault)).collect());
@@ -318,6 +319,41 @@ impl Reconciler {
                 }
             }
         }
+    }
+
+    /// Has each bridge's link-local address follow its other IPv6 addresses, whoever added or removed those.
+    async fn repair_link_local(
+        &mut self,
+        links: &[LinkMessage],
+        desired: &DesiredState,
+    ) -> Result<(), NetlinkError> {
+        let addresses = self.netlink.host_addresses().await?;
+        let is_bridge = |link: &&LinkMessage| desired.switches.contains_key(name_of(link));
+        for link in links.iter().filter(is_bridge) {
+            let (bridge, now) = (name_of(link), Instant::now());
+            let thing = format!("the link-local address of {bridge}");
+            if self.repair_backoff.wait(&thing, now).is_some() {
+                continue;
+            }
+            let repaired = if !link_local::is_reconciled(link, &addresses) {
+                link_local::reconcile(&self.netlink, bridge)
+                    .await
+                    .map(|()| true)
+            } else if let Some(addr) = link_local::wanted(link, &addresses) {
+                self.netlink
+                    .add_subnet_route(bridge, addr.into(), link_local::PREFIX)
+                    .await
+            } else {
+                continue;
+            };
+            match repaired {
+                Ok(false) => continue,
+                Ok(true) => info!("repaired: {thing}"),
+                Err(error) => debug!(%error, "cannot repair {thing}"),
+            }
+            self.repair_backoff.note(&thing, now);
+        }
+        Ok(())
     }
 
     /// A recreated bridge gets its old index, so that sockets bound to it receive again.

@@ -166,6 +166,40 @@ fn the_hosts_addresses_lead_to_their_subnets_again() {
 }
 
 #[test]
+fn a_bridge_has_a_link_local_address_as_long_as_it_has_another_of_ipv6() {
+    in_namespace(async |netlink, _| {
+        let _tap = Tap::attach(TAP).unwrap();
+        let upkeep = Upkeep::start(desired()).unwrap();
+        well(&upkeep, &netlink, "the start").await;
+        let own = "fe80::7801:2ff:fe03:405";
+        for (line, expected) in [
+            ("ip addr add fd00::9/64 dev weft", &[own][..]),
+            ("ip -6 addr flush dev weft scope link", &[own]),
+            (
+                "ip addr add fe80::1/64 dev weft; ip addr del fd00::9/64 dev weft",
+                &["fe80::1"],
+            ),
+        ] {
+            let mut shell = std::process::Command::new("sh");
+            assert!(shell.args(["-ec", line]).status().unwrap().success());
+            let link_local = async || {
+                let all = netlink.host_addresses().await.unwrap().into_iter();
+                let all = all.map(|has| has.addr.to_string());
+                all.filter(|addr| addr.starts_with("fe80"))
+                    .collect::<Vec<_>>()
+            };
+            let repaired = async {
+                while link_local().await != expected {
+                    sleep(Duration::from_millis(20)).await;
+                }
+            };
+            let done = timeout(Duration::from_secs(10), repaired).await;
+            assert!(done.is_ok(), "after {line}: {:?}", link_local().await);
+        }
+    });
+}
+
+#[test]
 fn what_cannot_be_put_right_is_said_until_it_is_well() {
     in_namespace(async |netlink, _| {
         let tap = Tap::attach(TAP).unwrap();
