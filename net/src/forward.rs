@@ -22,7 +22,8 @@
 pub(crate) mod changes;
 mod error;
 mod firewalld;
-pub(crate) mod ipv4;
+pub mod ipv4;
+pub mod ipv6;
 pub(crate) mod kept;
 mod nft;
 mod reverse_path;

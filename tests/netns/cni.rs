@@ -127,6 +127,36 @@ fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
     assert_eq!(version["supportedVersions"][4], "1.1.0");
 }
 
+#[test]
+fn the_host_forwards_only_the_families_of_its_pods_and_still_heeds_its_routers() {
+    if !possible() {
+        return;
+    }
+    let ranges = ["--ipalloc-range", "10.32.0.0/12,fd57:1::/64"];
+    let lab = Lab::up("families", 1, 0, &ranges);
+    let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
+    sh("ip netns add four; ip netns add both; ip link add up0 type veth peer name deaf0
+        cd /proc/sys/net; echo 0 > ipv6/conf/all/forwarding; echo 0 > bridge/bridge-nf-call-ip6tables
+        echo 1 > ipv6/conf/up0/accept_ra; echo 0 > ipv6/conf/deaf0/accept_ra");
+    let settings = || {
+        sh("cd /proc/sys/net/ipv6/conf
+            echo $(cat all/forwarding ../../bridge/bridge-nf-call-ip6tables up0/accept_ra deaf0/accept_ra weft/accept_ra)")
+    };
+    let mut node = json!({ "isDefaultGateway": true, "ipMasq": true, "services": true });
+    let both = node.clone();
+    node["ipam"] = json!({ "subnet": "10.32.0.0/12" });
+    answer(call(&lab, "host1", "ADD", "four", &node));
+    assert_eq!(settings(), "0 0 1 0 0\n");
+    answer(call(&lab, "host1", "ADD", "both", &both));
+    assert_eq!(settings(), "1 1 2 0 0\n");
+
+    // Without such an address the host asks for no neighbour on behalf of a packet that it forwards.
+    let link_local = || sh("ip -6 -o addr show dev weft scope link");
+    assert!(link_local().contains("fe80::"));
+    sh("weft hide");
+    assert_eq!(link_local(), "");
+}
+
 /// What kube-proxy and the plugin `portmap` have a host do for a service with one pod, which is also at a port of the host.
 fn publish(lab: &Lab, host: &str, pod: &str) {
     let rules = format!(

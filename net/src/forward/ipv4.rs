@@ -3,7 +3,10 @@
 use std::{fs, io};
 
 /// Switches it on if it is off.
-pub(crate) fn switch_on() -> io::Result<()> {
+///
+/// # Errors
+/// The setting cannot be written.
+pub fn switch_on() -> io::Result<()> {
     if !is_on() {
         fs::write(SETTING, "1")?;
     }

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use weft_api::{Cidr, Client};
 use weft_net::attach::{has_ipv6, inspect};
+use weft_net::forward::{ipv4, ipv6};
 use weft_net::netns::NetNs;
 
 use super::answer::Answer;
@@ -43,9 +44,6 @@ pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result
         true => default.gateways.clone(),
         false => Vec::new(),
     };
-    if config.services {
-        show_frames();
-    }
     let mut attachment = Attachment::begin(client, wanted, held, default).await?;
     let making = async {
         attachment.obtain(&addresses).await?;
@@ -55,9 +53,17 @@ pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result
             false => Vec::new(),
         };
         let routes = with_gateways(routes, &hosts);
+        if config.services {
+            enable_bridge_netfilter(attachment.addresses());
+        }
         let wanted = routes.iter();
         let wanted = wanted.map(|(dst, via)| ((dst.addr(), dst.prefix()), *via));
         let interface = attachment.make(wanted.collect()).await?;
+        let gateways = routes.iter().map(|(_, via)| *via);
+        let own = gateways.filter(|via| hosts.iter().any(|host| host.addr() == *via));
+        for via in own.filter(|via| has_family(attachment.addresses(), *via)) {
+            enable_forwarding(via);
+        }
         Ok::<_, Failure>((interface, routes))
     };
     let made = making.await;
@@ -94,7 +100,6 @@ async fn gateways_of(
     config: &Config,
     there: Vec<Cidr>,
 ) -> Result<Vec<Cidr>, Failure> {
-    forward();
     let masquerade = match (config.ip_masq, config.is_default_gateway) {
         (true, true) if !there.is_empty() => return Ok(there),
         (true, true) => Masquerade::Containers,
@@ -130,53 +135,59 @@ fn wanted_routes(config: &Config, addresses: &[Cidr]) -> Vec<Route> {
     ];
     for everywhere in everywhere.into_iter().filter(|_| config.is_default_gateway) {
         let dst = Cidr::of(everywhere, 0);
-        let has_family = |cidr: &Cidr| cidr.addr().is_ipv4() == everywhere.is_ipv4();
-        if addresses.iter().any(has_family) && !wanted.iter().any(|route| route.dst == dst) {
+        if has_family(addresses, everywhere) && !wanted.iter().any(|route| route.dst == dst) {
             wanted.push(Route { dst, gw: None });
         }
     }
     wanted
 }
 
-/// Enables IP forwarding, which a gateway needs.
-fn forward() {
-    switch_on(
-        &["ipv4/ip_forward", "ipv6/conf/all/forwarding"],
-        "the host does not forward packets",
-    );
+/// Whether any of the addresses is of the same family as `other`.
+fn has_family(addresses: &[Cidr], other: IpAddr) -> bool {
+    addresses
+        .iter()
+        .any(|cidr| cidr.addr().is_ipv4() == other.is_ipv4())
 }
 
-/// Passes bridged frames through the packet filter. Otherwise a container that calls a service would get the reply from
-/// an address it never contacted.
-fn show_frames() {
-    let switches = [
-        "bridge/bridge-nf-call-iptables",
-        "bridge/bridge-nf-call-ip6tables",
-    ];
-    if !Path::new(SETTINGS).join(switches[0]).exists() {
+/// Enables forwarding for the family of `gateway`, an address of the host, and for no other.
+fn enable_forwarding(gateway: IpAddr) {
+    let (family, enabled) = match gateway {
+        IpAddr::V4(_) => ("IPv4", ipv4::switch_on()),
+        IpAddr::V6(_) => ("IPv6", ipv6::switch_on()),
+    };
+    if let Err(error) = enabled {
+        note(&format!(
+            "the host does not forward {family} packets: {error}"
+        ));
+    }
+}
+
+/// Passes bridged frames of these addresses' families through the packet filter. Otherwise a container that calls a
+/// service would get the reply from an address it never contacted.
+fn enable_bridge_netfilter(addresses: &[Cidr]) {
+    let settings = Path::new("/proc/sys/net/bridge");
+    if !settings.exists() {
         // Where it is part of the kernel there is nothing to load; what is missing is told below.
         let _ = Command::new("modprobe").arg("br_netfilter").status();
     }
-    if !Path::new(SETTINGS).join(switches[0]).exists() {
-        note("pods reach no service: there is no kernel module br_netfilter");
+    if !settings.exists() {
+        return note("pods reach no service: there is no kernel module br_netfilter");
     }
-    switch_on(&switches, "pods reach no service");
-}
-
-/// Switches on what is off; `else_what` is wrong where that fails. A host without IPv6 has no such switches.
-fn switch_on(switches: &[&str], else_what: &str) {
-    for switch in switches {
-        let switch = Path::new(SETTINGS).join(switch);
+    for cidr in addresses {
+        let switch = settings.join(match cidr.addr() {
+            IpAddr::V4(_) => "bridge-nf-call-iptables",
+            IpAddr::V6(_) => "bridge-nf-call-ip6tables",
+        });
         if fs::read(&switch).is_ok_and(|is| is.starts_with(b"0")) {
             if let Err(error) = fs::write(&switch, "1") {
-                note(&format!("{else_what} ({}): {error}", switch.display()));
+                note(&format!(
+                    "pods reach no service ({}): {error}",
+                    switch.display()
+                ));
             }
         }
     }
 }
-
-/// The settings of this network namespace.
-const SETTINGS: &str = "/proc/sys/net";
 
 /// Whether the interface is there, with the addresses that the container holds and no others.
 pub(super) async fn check(client: &Client, call: &Call) -> Result<(), Failure> {
