@@ -73,7 +73,7 @@ spec:
         - name: WEFT_IPALLOC_RANGE
           value: 10.32.0.0/12
         - name: WEFT_PASSWORD
-          valueFrom: { secretKeyRef: { name: weft, key: password, optional: true } }
+          valueFrom: { secretKeyRef: { name: weft, key: password } }
         # Docker is no concern of this router.
         - name: WEFT_DOCKER_SOCKET
           value: "off"

@@ -26,7 +26,7 @@ use weft_wire::{PeerName, PeerUid};
 use crate::config::{Config, Run};
 use crate::docker_sockets::DockerSockets;
 use crate::log::{self, Log};
-use crate::program::{ReadAgain, hide_password, same_again};
+use crate::program::{PASSWORD, ReadAgain, hide_password, same_again};
 use crate::start::{self, AlreadyRunning};
 use crate::state::{Launched, make_directory};
 
@@ -44,6 +44,11 @@ const LAST_WORDS: &str = "weft: error: ";
 pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> anyhow::Result<()> {
     hide_password(args)?;
     let password = args.identity.password()?;
+    if args.kubernetes.kubernetes && password.is_none() && std::env::var_os(PASSWORD).is_some() {
+        bail!(
+            "{PASSWORD} is empty, so anybody could join the pods' network: put a password into the Secret `weft` (`weft password` makes one), or leave the variable out for an open network"
+        );
+    }
     check(global, args, password.is_some())?;
     if let Some(report) = running(global) {
         return Err(AlreadyRunning(format!(

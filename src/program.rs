@@ -11,7 +11,8 @@ use weft_cli::launch::Password;
 
 use crate::log;
 
-const PASSWORD: &str = "WEFT_PASSWORD";
+/// The variable with the network's password.
+pub(crate) const PASSWORD: &str = "WEFT_PASSWORD";
 /// A switch: its value, if it has one, is in the same word.
 const FOREGROUND: &str = "--foreground";
 /// Environment variables that other processes must not inherit.
@@ -49,7 +50,7 @@ pub(crate) fn same_again(password: Option<&Password>) -> Command {
         .env("WEFT_FOREGROUND", "true")
         .env_remove("WEFT_PASSWORD_FILE")
         .env_remove(ARGS)
-        .env(PASSWORD, password.map_or("", Password::as_str));
+        .envs(password.map(|password| (PASSWORD, password.as_str())));
     command
 }
 

@@ -389,3 +389,16 @@ fn a_node_has_its_network_last_and_only_while_weft_is_part_of_the_cluster() {
     assert!(program.exists(), "pods cannot end without it");
     assert!(installer.log().contains("was removed from the cluster"));
 }
+
+#[test]
+fn a_node_does_not_start_without_the_password_of_the_secret() {
+    let manifest = include_str!("../../dist/kubernetes.yaml");
+    assert!(manifest.contains("secretKeyRef: { name: weft, key: password }"));
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("nosecret", 1, 0);
+    let launch = ["env", "WEFT_PASSWORD=", "weft", "launch", "--kubernetes"];
+    let said = lab.exec("host1", &launch).failure(1);
+    assert!(said.contains("WEFT_PASSWORD is empty"), "{said}");
+}
