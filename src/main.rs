@@ -157,11 +157,21 @@ fn called_by_docker(words: &[OsString]) -> Option<ExitCode> {
             Output::new(false).error(&why, None);
             return Some(exit::ERROR.into());
         }
+        let port = match weave_name::follow_docker_host(rest, |name| std::env::var_os(name)) {
+            Ok(port) => port,
+            Err(why) => {
+                Output::new(false).error(&why, None);
+                return Some(exit::ERROR.into());
+            }
+        };
+        if let Some(note) = port.note {
+            Output::new(false).note(note);
+        }
         let program = std::env::current_exe().unwrap_or_else(|_| "weft".into());
         let mut command =
             weave_name::command(program.as_os_str(), rest, |name| std::env::var_os(name));
         // `exec` returns only on error.
-        let error = anyhow::Error::from(command.exec());
+        let error = anyhow::Error::from(command.args(port.words).exec());
         Output::new(false).error(&with_causes(&error), None);
         return Some(exit::ERROR.into());
     }

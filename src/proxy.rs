@@ -3,9 +3,13 @@
 //!
 //! It outlives the router, since shells that `weft env` pointed at it would otherwise lose Docker. A starting router
 //! replaces only a proxy of a different version. The proxy exits when another program replaces its socket.
+//!
+//! Its TCP ports do not outlive the router. The router holds the other end of the proxy's standard input, so the ports
+//! close however it ends, and the next router starts a proxy of its own for them.
 
 use std::ffi::OsString;
 use std::io;
+use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -39,35 +43,35 @@ pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
     log::begin_on_stderr(LogLevel::Info);
     let daemon: Daemon = args.docker.parse()?;
     let socket = socket_beside(&global.socket);
-    executor::new()?.block_on(async {
-        let docker = daemon.0.clone();
-        let take = || Place::take(&socket, &docker);
-        let place = take()?;
+    let runtime = executor::new()?;
+    let docker = daemon.0.clone();
+    let take = || Place::take(&socket, &docker);
+    let place = runtime.block_on(async { take() })?;
+    info!(socket = %socket.display(), docker = %daemon, "serving Docker's API");
+    let options = create_options(&args.flags)?;
+    let proxy = Arc::new(Proxy::new(daemon, Client::new(&global.socket), options));
+    let (mut ports, mut paths) = (Vec::new(), Vec::new());
+    for at in &args.flags.docker_host {
+        match at.parse()? {
+            Endpoint::Tcp(address) => ports.push(address),
+            Endpoint::Unix(path) => paths.push(path),
+        }
+    }
+    if !ports.is_empty() {
+        serve_ports(&proxy, &ports, tls_files(&args.flags)?.as_ref())?;
+    }
+    runtime.block_on(async {
         let mut stop = signal(SignalKind::terminate()).context("cannot wait for a signal")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for a signal")?;
-        info!(socket = %socket.display(), docker = %daemon, "serving Docker's API");
-        let options = create_options(&args.flags)?;
-        let proxy = Arc::new(Proxy::new(daemon, Client::new(&global.socket), options));
-        for at in &args.flags.docker_host {
-            let proxy = Arc::clone(&proxy);
-            match at.parse()? {
-                Endpoint::Tcp(address) => {
-                    let tls = tls_files(&args.flags)?;
-                    let further = Listener::open(address, tls.as_ref()).await?;
-                    info!(at, tls = tls.is_some(), "serving Docker's API");
-                    tokio::spawn(proxy.serve(further));
+        for path in paths {
+            let further = HeldSocket::bind(&path)?;
+            info!(at = %path.display(), "serving Docker's API");
+            let serve = Arc::clone(&proxy).serve_at(further, move || HeldSocket::bind(&path));
+            tokio::spawn(async {
+                if let Err(error) = serve.await {
+                    warn!(%error, "no longer serving Docker's API at this address");
                 }
-                Endpoint::Unix(path) => {
-                    let further = HeldSocket::bind(&path)?;
-                    info!(at, "serving Docker's API");
-                    let serve = proxy.serve_at(further, move || HeldSocket::bind(&path));
-                    tokio::spawn(async {
-                        if let Err(error) = serve.await {
-                            warn!(%error, "no longer serving Docker's API at this address");
-                        }
-                    });
-                }
-            }
+            });
         }
         tokio::select! {
             served = proxy.serve_at(place, take) => served?,
@@ -76,6 +80,39 @@ pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
         }
         Ok(())
     })
+}
+
+/// Serves TCP ports until the router has ended. They have a runtime of their own, whose end also cuts the connections
+/// that are open.
+fn serve_ports(
+    proxy: &Arc<Proxy>,
+    ports: &[SocketAddr],
+    tls: Option<&TlsFiles>,
+) -> anyhow::Result<()> {
+    let runtime = executor::new()?;
+    for at in ports {
+        let listener = runtime.block_on(Listener::open(*at, tls))?;
+        info!(%at, tls = tls.is_some(), "serving Docker's API");
+        runtime.spawn(Arc::clone(proxy).serve(listener));
+    }
+    let serve = move || {
+        runtime.block_on(router_ended());
+        drop(runtime);
+        info!("the router has ended: the proxy's TCP ports are closed");
+    };
+    thread::Builder::new()
+        .name("weft-ports".to_owned())
+        .spawn(serve)?;
+    Ok(())
+}
+
+/// Returns when the router that started this process has ended; never if none did.
+async fn router_ended() {
+    if std::env::var_os(STDIN_IS_ROUTER).is_none() {
+        return std::future::pending().await;
+    }
+    // A pipe that cannot be read is as good as closed.
+    let _ = tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())).await;
 }
 
 fn create_options(flags: &ProxyFlags) -> anyhow::Result<CreateOptions> {
@@ -97,10 +134,15 @@ fn create_options(flags: &ProxyFlags) -> anyhow::Result<CreateOptions> {
 
 /// The TLS files for TCP ports: those given by flags, or else dockerd's own.
 fn tls_files(flags: &ProxyFlags) -> anyhow::Result<Option<TlsFiles>> {
-    if !flags.tls && !flags.tlsverify && flags.tlscert.is_none() {
-        return Ok((!flags.no_detect_tls).then(TlsFiles::of_dockerd).flatten());
+    let files = [&flags.tlscacert, &flags.tlscert, &flags.tlskey];
+    if !flags.tls && !flags.tlsverify && files.iter().all(|file| file.is_none()) {
+        return if flags.no_detect_tls {
+            Ok(None)
+        } else {
+            TlsFiles::of_dockerd()
+        };
     }
-    let missing = |flag| format!("--tls and --tlsverify also need {flag}");
+    let missing = |flag| format!("TLS at the proxy's port also needs {flag}");
     let authority = flags.tlscacert.clone();
     if flags.tlsverify && authority.is_none() {
         bail!(missing("--tlscacert"));
@@ -130,6 +172,11 @@ fn is_wanted(docker: &Path) -> bool {
 /// attaches containers that started while no router was running.
 pub(crate) fn keep_running(router: &Path, args: &HostArgs, flags: &ProxyFlags) {
     let docker = args.docker_socket.0.clone().filter(|_| !args.no_proxy);
+    let is_port = |at: &String| matches!(at.parse(), Ok(Endpoint::Tcp(_)));
+    if docker.is_some() && flags.docker_host.iter().any(is_port) {
+        // Its ports are closed. Not left to the thread: `weft launch` would take it for the new one.
+        place::end(&socket_beside(router));
+    }
     let mut proxy = docker.map(|docker| Keeper {
         socket: socket_beside(router),
         router: router.to_owned(),
@@ -170,7 +217,7 @@ struct Keeper {
     docker: PathBuf,
     /// Its additional arguments.
     flags: Vec<OsString>,
-    /// The process we started last, until it is found to have ended.
+    /// The process we started last, until it is found to have ended. It has our end of the pipe.
     child: Option<Child>,
     pause: Pause,
 }
@@ -187,6 +234,7 @@ impl Keeper {
         }
         let mut command = companion(["proxy", "--socket"]);
         command.arg(&self.router).args(&self.flags);
+        command.stdin(Stdio::piped()).env(STDIN_IS_ROUTER, "1");
         if std::env::var_os(DOCKER_HOST).is_none() {
             command.env(DOCKER_HOST, format!("unix://{}", self.docker.display()));
         }
@@ -245,6 +293,8 @@ fn said(started: io::Result<Child>, without: &str) -> Option<Child> {
 
 /// Where dockerd is, for the proxy; if it is set, that is not a socket to wait for.
 const DOCKER_HOST: &str = "WEFT_DOCKER_HOST";
+/// Set for a proxy whose standard input is a pipe from the router.
+const STDIN_IS_ROUTER: &str = "WEFT_STDIN_IS_ROUTER";
 /// The check interval; each check costs a few system calls.
 const INTERVAL: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);

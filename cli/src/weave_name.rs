@@ -4,9 +4,12 @@
 //! again under its own name, with the mapped variables in its environment.
 
 use std::ffi::{OsStr, OsString};
+use std::net::SocketAddr;
 use std::process::Command;
 
 use weft_plugin::network::DOCKER_NETWORK;
+
+use crate::weave::docker_host::{DockerHost, listening_on_loopback};
 
 /// The name that scripts invoke.
 pub const NAME: &str = "weave";
@@ -33,8 +36,10 @@ const DEFAULTS: [(&str, &str); 3] = [
     ("WEFT_BRIDGE", "weave"),
     ("WEFT_DNS_DOMAIN", "weave.local."),
 ];
-/// The proxy's additional listen address when Docker is reached over TCP.
-const PROXY_PORT: &str = "tcp://0.0.0.0:12375";
+/// The proxy's port when Docker is reached over TCP.
+const PROXY_PORT: u16 = 12375;
+/// First words that act on no host, or on this one whatever `DOCKER_HOST` says.
+const LOCAL: [&str; 6] = ["--local", "help", "--help", "-h", "version", "--version"];
 /// Commands that Weave Net has removed; the error names their replacements.
 const REMOVED: [&str; 9] = [
     "run",
@@ -65,6 +70,58 @@ pub fn removed(words: &[OsString]) -> Option<String> {
     })
 }
 
+/// What `DOCKER_HOST` adds to `weave WORDS`.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ProxyPort {
+    /// Further arguments.
+    pub words: Vec<String>,
+    /// Why there are none, though Weave Net would open the port.
+    pub note: Option<&'static str>,
+}
+
+/// Applies `DOCKER_HOST` to `weave WORDS`. Unasked, the proxy gets a port only at a loopback address at which Docker
+/// is served without TLS already, where it gives nobody anything new.
+///
+/// # Errors
+/// The variable names another machine; the text says what to do.
+pub fn follow_docker_host(
+    words: &[OsString],
+    variable: impl Fn(&str) -> Option<OsString>,
+) -> Result<ProxyPort, String> {
+    let given = |name: &str| variable(name).filter(|value| !value.is_empty());
+    let (Some(value), Some(first)) = (given("DOCKER_HOST"), words.first()) else {
+        return Ok(ProxyPort::default());
+    };
+    let value = value.to_string_lossy();
+    let command = words.iter().find(|word| *word != "--local");
+    let may_listen = command.is_some_and(|word| word == "launch") && !words.iter().any(is_listener);
+    match DockerHost::resolve(&value) {
+        DockerHost::Remote if !LOCAL.iter().any(|word| first == word) => Err(format!(
+            "DOCKER_HOST={value} is not this machine, and weft acts only where it runs: run the command on that machine, or use `weave --local` if this one is meant"
+        )),
+        DockerHost::LocalPort(addresses) if may_listen => {
+            let has_tls = given("DOCKER_TLS_VERIFY").is_some() || given("DOCKER_TLS").is_some();
+            Ok(
+                match listening_on_loopback(&addresses).filter(|_| !has_tls) {
+                    Some(ip) => ProxyPort {
+                        words: vec![format!("-H=tcp://{}", SocketAddr::new(ip, PROXY_PORT))],
+                        note: None,
+                    },
+                    None => ProxyPort {
+                        words: Vec::new(),
+                        note: Some(
+                            "the proxy has no TCP port: for one, give -H tcp://IP:12375, with --tlsverify, --tlscacert, --tlscert and --tlskey",
+                        ),
+                    },
+                },
+            )
+        }
+        DockerHost::Local | DockerHost::LocalPort(_) | DockerHost::Remote => {
+            Ok(ProxyPort::default())
+        }
+    }
+}
+
 /// The invocation of `program` that is equivalent to `weave WORDS`.
 pub fn command(
     program: &OsStr,
@@ -87,11 +144,6 @@ pub fn command(
     });
     let mut command = Command::new(program);
     command.args(ours).env(CALLED, "1");
-    let is_launch = words.first().is_some_and(|word| word == "launch");
-    let by_tcp = |host: OsString| host.to_string_lossy().starts_with("tcp://");
-    if is_launch && given("DOCKER_HOST").is_some_and(by_tcp) && !words.iter().any(is_listener) {
-        command.args(["-H", PROXY_PORT]);
-    }
     let defaults = { DEFAULTS.into_iter() }.map(|(name, value)| (name, OsString::from(value)));
     let named = VARIABLES.into_iter();
     let named = named.filter_map(|(theirs, ours)| Some((ours, given(theirs)?)));
@@ -190,5 +242,38 @@ mod tests {
         assert_eq!(set.len(), expected.len());
         let setup = super::command("weft".as_ref(), &["setup".into()], |_| None);
         assert_eq!(setup.get_args().collect::<Vec<_>>(), ["setup-cni"]);
+    }
+
+    #[test]
+    fn docker_host_opens_a_port_only_where_docker_is_open_already() {
+        let docker = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let open = format!("tcp://{}", docker.local_addr().unwrap());
+        let follow = |line: &str, host: &str, tls: &str| {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let port = follow_docker_host(&words, |name| match name {
+                "DOCKER_HOST" => Some(host.into()),
+                "DOCKER_TLS_VERIFY" => Some(tls.into()),
+                _ => None,
+            });
+            port.map(|port| port.words.concat())
+        };
+        assert_eq!(
+            follow("launch", &open, "").unwrap(),
+            "-H=tcp://127.0.0.1:12375"
+        );
+        assert_eq!(follow("launch", &open, "1").unwrap(), "");
+        assert_eq!(follow("launch -H unix:///a", &open, "").unwrap(), "");
+        assert_eq!(follow("launch", "unix:///run/docker.sock", "").unwrap(), "");
+        for host in [
+            "tcp://203.0.113.7:2376",
+            "203.0.113.7",
+            "ssh://root@203.0.113.7",
+        ] {
+            for line in ["launch", "reset --force", "stop"] {
+                let why = follow(line, host, "").unwrap_err();
+                assert!(why.contains("is not this machine"), "{why}");
+            }
+            assert_eq!(follow("--local launch", host, "").unwrap(), "");
+        }
     }
 }

@@ -45,3 +45,28 @@ fn the_sockets_for_docker_come_back_and_come_late() {
     let left = sh("find /run/weave /run/docker /run/weft -name '*.sock*'");
     assert_eq!(left, "");
 }
+
+#[test]
+fn the_proxys_port_is_open_only_while_its_router_runs() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("proxyport", 1, 0);
+    let sh = |line: &str| lab.ok("host1", &["sh", "-c", line]);
+    let is_open = |expected: bool| {
+        eventually(&format!("the port is open: {expected}"), SOON, || {
+            let found = sh("ss -Hltn sport = :12375");
+            ensure(found.contains("12375") == expected, found)
+        });
+    };
+    let launch = "WEFT_DOCKER_HOST=unix:///run/none.sock weft launch --no-detect-tls -H tcp://127.0.0.1:12375";
+    sh(launch);
+    is_open(true);
+    sh("weft stop");
+    is_open(false);
+    assert_eq!(lab.task("host1", &["unix-call", PROXY]), ["open"]);
+    sh(launch);
+    is_open(true);
+    lab.crash("host1");
+    is_open(false);
+}

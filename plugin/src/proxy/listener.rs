@@ -12,7 +12,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
+use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::time::timeout;
@@ -26,6 +27,8 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
+
+use crate::setup::{DAEMON_JSON, settings};
 
 /// Where dockerd leaves its process number.
 const DOCKERD_PID: &str = "/var/run/docker.pid";
@@ -76,30 +79,64 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl TlsFiles {
-    /// What a running dockerd was started with, if it speaks TLS.
-    pub fn of_dockerd() -> Option<Self> {
-        let pid = fs::read_to_string(DOCKERD_PID).ok()?;
-        let words = fs::read(format!("/proc/{}/cmdline", pid.trim())).ok()?;
-        let words = String::from_utf8(words).ok()?;
-        Self::among(&words.split('\0').collect::<Vec<_>>())
+    /// The files of dockerd's command line and configuration, if it speaks TLS.
+    ///
+    /// # Errors
+    /// It speaks TLS, but does not name all files: the port must not be served in clear then.
+    pub fn of_dockerd() -> anyhow::Result<Option<Self>> {
+        let pid = fs::read_to_string(DOCKERD_PID).unwrap_or_default();
+        let line = fs::read_to_string(format!("/proc/{}/cmdline", pid.trim()));
+        let line = line
+            .ok()
+            .filter(|_| !pid.trim().is_empty())
+            .unwrap_or_default();
+        let words: Vec<&str> = line.split('\0').collect();
+        let config = value_of("--config-file", &words).unwrap_or_else(|| DAEMON_JSON.into());
+        Self::of(&words, &settings(&config))
+    }
+
+    fn of(words: &[&str], config: &Value) -> anyhow::Result<Option<Self>> {
+        let settings = config.as_object().into_iter().flatten();
+        let as_flags = settings.map(|(key, value)| match value.as_str() {
+            Some(text) => format!("--{key}={text}"),
+            None => format!("--{key}={value}"),
+        });
+        let as_flags: Vec<String> = as_flags.collect();
+        let mut words = words.to_vec();
+        words.extend(as_flags.iter().map(String::as_str));
+        let (files, verifies) = (Self::among(&words), is_on("--tlsverify", &words));
+        let is_enough = match &files {
+            Some(files) => !verifies || files.authority.is_some(),
+            None => !verifies && !is_on("--tls", &words),
+        };
+        ensure!(
+            is_enough,
+            "dockerd uses TLS, but does not name all its files: give `weft launch` --tlsverify, --tlscacert, --tlscert and --tlskey, or --no-detect-tls for a port without TLS"
+        );
+        Ok(files)
     }
 
     fn among(words: &[&str]) -> Option<Self> {
-        let value = |flag: &str| {
-            let mut rest = words.iter();
-            let found = rest.find_map(|word| word.strip_prefix(flag))?;
-            let value = found.strip_prefix('=').or_else(|| rest.next().copied());
-            value.map(PathBuf::from)
-        };
-        let verifies = words
-            .iter()
-            .any(|word| ["--tlsverify", "--tlsverify=true"].contains(word));
         Some(Self {
-            authority: value("--tlscacert").filter(|_| verifies),
-            certificate: value("--tlscert")?,
-            key: value("--tlskey")?,
+            authority: value_of("--tlscacert", words).filter(|_| is_on("--tlsverify", words)),
+            certificate: value_of("--tlscert", words)?,
+            key: value_of("--tlskey", words)?,
         })
     }
+}
+
+/// The path that follows a flag, in the same word or the next.
+fn value_of(flag: &str, words: &[&str]) -> Option<PathBuf> {
+    let mut rest = words.iter();
+    let found = rest.find_map(|word| word.strip_prefix(flag))?;
+    let value = found.strip_prefix('=').or_else(|| rest.next().copied());
+    value.map(PathBuf::from)
+}
+
+/// Whether a switch is on, in any way that Go's flags allow.
+fn is_on(flag: &str, words: &[&str]) -> bool {
+    let mut values = words.iter().filter_map(|word| word.strip_prefix(flag));
+    values.any(|value| matches!(value, "" | "=1" | "=t" | "=T" | "=true" | "=True" | "=TRUE"))
 }
 
 impl FromStr for Endpoint {
@@ -237,5 +274,17 @@ mod tests {
         };
         assert_eq!(TlsFiles::among(&words[2..]), Some(unverified));
         assert_eq!(TlsFiles::among(&["dockerd", "-H", "fd://"]), None);
+    }
+
+    #[test]
+    fn a_dockerd_with_tls_never_leads_to_a_port_in_clear() {
+        let config =
+            serde_json::json!({ "tlsverify": true, "tlscacert": "/ca", "tlscert": "/cert" });
+        let files = TlsFiles::of(&["dockerd", "--tlskey", "/key"], &config).unwrap();
+        assert_eq!(files.unwrap().authority, Some("/ca".into()));
+        assert!(TlsFiles::of(&["dockerd"], &config).is_err());
+        let no_authority = ["--tlsverify=1", "--tlscert=/cert", "--tlskey=/key"];
+        assert!(TlsFiles::of(&no_authority, &Value::Null).is_err());
+        assert_eq!(TlsFiles::of(&["--tls=false"], &Value::Null).unwrap(), None);
     }
 }
