@@ -5,6 +5,7 @@
 
 pub mod dockerd;
 mod file;
+mod original;
 mod resolver;
 pub mod stand_in;
 mod users;
@@ -16,12 +17,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use serde_json::{Map, Value, json};
 
-use crate::proxy::RUNTIME;
+use crate::proxy::{RUNTIME, is_runc};
 use crate::runtime::NAME;
-use crate::{cannot, take_object};
+use crate::{beside, cannot, take_object};
 
-use file::File;
 pub(crate) use file::settings;
+use file::{BACKUP, File};
 use resolver::Note;
 pub use resolver::{Resolver, domains_of_host, servers_of_host};
 pub use users::users_of_runtime;
@@ -88,6 +89,9 @@ impl Installed {
     /// It cannot be written.
     pub fn give_up(&self) -> anyhow::Result<()> {
         self.note.write(self.note.added.as_ref())?;
+        if !self.file.json.as_ref().is_some_and(has_runtime) {
+            original::remove(&self.file.path)?;
+        }
         match self.done {
             Setup::Unchanged => Ok(()),
             Setup::Written(_) | Setup::Removed => self.file.restore(),
@@ -107,10 +111,17 @@ pub fn install(
     let file = File::open(config)?;
     let note = Note::of(&file.path);
     let mut json = file.json.clone().unwrap_or_default();
-    let entry = json!({ "path": wanted.runtime.to_string_lossy() });
+    refuse_displacing(&json, wanted, &file.path)?;
+    let is_first = !has_runtime(&json);
     // dockerd takes this one setting from both.
     change_runtimes(&mut json, |runtimes| {
-        runtimes.insert(RUNTIME.to_owned(), entry);
+        let mut entry = take_object(runtimes, RUNTIME);
+        // Arguments for the program under its other name would mean something else.
+        if program_of(&entry) != Some(NAME) {
+            entry.clear();
+        }
+        entry.insert(PATH.to_owned(), json!(wanted.runtime.to_string_lossy()));
+        runtimes.insert(RUNTIME.to_owned(), Value::Object(entry));
     });
     if wanted.default {
         json.insert(DEFAULT.to_owned(), json!(RUNTIME));
@@ -136,6 +147,9 @@ pub fn install(
             file.path.display()
         );
     }
+    if is_first {
+        original::save(&file)?;
+    }
     let done = file.replace(json)?;
     let installed = Installed { file, note, done };
     if let Some(added) = &added {
@@ -145,6 +159,60 @@ pub fn install(
         }
     }
     Ok(installed)
+}
+
+/// Refuses to take the place of a runtime that is not weft's.
+fn refuse_displacing(
+    config: &Map<String, Value>,
+    wanted: DaemonSettings<'_>,
+    path: &Path,
+) -> anyhow::Result<()> {
+    let path = path.display();
+    ensure!(
+        !has_foreign_runtime(config),
+        "{path} has a runtime \"{RUNTIME}\" that is another program: rename or delete it there first"
+    );
+    let default = default_of(config).unwrap_or_default();
+    ensure!(
+        !wanted.default || is_runc(default),
+        "{path} makes {default:?} the default runtime, and with weft's new containers would run in plain runc instead: leave --default-runtime out, or first delete `{DEFAULT}` there"
+    );
+    Ok(())
+}
+
+fn has_runtime(config: &Map<String, Value>) -> bool {
+    runtime_of(config).is_some()
+}
+
+/// Whether the runtime of our name is another program.
+fn has_foreign_runtime(config: &Map<String, Value>) -> bool {
+    runtime_of(config).is_some_and(|entry| !matches!(program_of(entry), Some(NAME | "weft")))
+}
+
+fn runtime_of(config: &Map<String, Value>) -> Option<&Map<String, Value>> {
+    config.get(RUNTIMES)?.get(RUNTIME)?.as_object()
+}
+
+/// The file name of a runtime's program.
+fn program_of(entry: &Map<String, Value>) -> Option<&str> {
+    entry.get(PATH)?.as_str()?.rsplit('/').next()
+}
+
+fn default_of(config: &Map<String, Value>) -> Option<&str> {
+    config.get(DEFAULT)?.as_str()
+}
+
+/// The default runtime before ours, according to the latest copy of the configuration that has another or none.
+fn former_default(now: &Map<String, Value>, path: &Path) -> Option<String> {
+    let copies = [File::open(&beside(path, BACKUP)).ok(), original::load(path)];
+    let mut copies = copies.into_iter().filter_map(|copy| copy?.json);
+    let copy = copies.find(|copy| default_of(copy) != Some(RUNTIME))?;
+    let former = default_of(&copy)?;
+    // dockerd does not start with a default that it does not know. A name with dots is a shim's, and needs no entry.
+    let is_listed = now
+        .get(RUNTIMES)
+        .is_some_and(|all| all.get(former).is_some());
+    (is_listed || is_runc(former) || former.contains('.')).then(|| former.to_owned())
 }
 
 /// Removes the runtime and resolver in two steps: an interim file for a running dockerd to reload, then the final one.
@@ -159,24 +227,25 @@ pub struct Undo {
 }
 
 impl Undo {
-    /// Plans it; nothing is written yet. The runtime is kept, but not as the default, where containers have it still. A
-    /// default that was another before ours is not known any more, so it becomes Docker's own. The resolver counts where
+    /// Plans it; nothing is written yet. The runtime is kept, but not as the default, where containers have it still. The
+    /// default before ours comes back. The resolver counts where
     /// an earlier release added it, which did not note what it added.
     pub fn plan(config: &Path, resolver: &Resolver, keep_runtime: bool) -> anyhow::Result<Self> {
         let file = File::open(config)?;
         let note = Note::of(&file.path);
         let mut wanted = file.json.clone();
         if let Some(wanted) = &mut wanted {
-            if !keep_runtime {
+            let is_ours = !has_foreign_runtime(wanted);
+            if is_ours && !keep_runtime {
                 change_runtimes(wanted, |runtimes| {
                     runtimes.remove(RUNTIME);
                 });
             }
-            if wanted
-                .get(DEFAULT)
-                .is_some_and(|default| default == RUNTIME)
-            {
-                wanted.remove(DEFAULT);
+            if is_ours && default_of(wanted) == Some(RUNTIME) {
+                match former_default(wanted, &file.path) {
+                    Some(former) => wanted.insert(DEFAULT.to_owned(), json!(former)),
+                    None => wanted.remove(DEFAULT),
+                };
             }
             let unnoted = Resolver {
                 searched: Vec::new(),
@@ -215,12 +284,28 @@ impl Undo {
         Ok(true)
     }
 
-    /// Writes what stays; a file of ours alone goes.
+    /// Writes what stays: the original to the byte, unless somebody changed a setting since. A file of ours alone goes.
     pub fn finish(self) -> anyhow::Result<Setup> {
         self.note.write(None)?;
-        let Some(wanted) = self.wanted else {
+        let is_complete = !self.wanted.as_ref().is_some_and(has_runtime);
+        let done = self.write()?;
+        if is_complete {
+            original::remove(&self.file.path)?;
+        }
+        Ok(done)
+    }
+
+    fn write(&self) -> anyhow::Result<Setup> {
+        let Some(wanted) = self.wanted.clone() else {
             return Ok(Setup::Unchanged);
         };
+        let is_same = |json: &Map<String, Value>| original::is_equivalent(json, &wanted);
+        let original = original::load(&self.file.path);
+        if let Some(original) = original.filter(|file| file.json.as_ref().is_some_and(is_same)) {
+            let done = self.file.replace(wanted)?;
+            self.file.put(&self.file.path, &original.before)?;
+            return Ok(done);
+        }
         if wanted.is_empty() && self.file.json.as_ref().is_some_and(|json| !json.is_empty()) {
             let path = &self.file.path;
             fs::remove_file(path).map_err(cannot("delete", path))?;
@@ -247,6 +332,7 @@ fn change_runtimes(config: &mut Map<String, Value>, change: impl FnOnce(&mut Map
 /// dockerd's configuration unless it was told otherwise.
 pub const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 const RUNTIMES: &str = "runtimes";
+const PATH: &str = "path";
 const DEFAULT: &str = "default-runtime";
 /// Our settings that dockerd does not take from both file and command line, and which option of ours asks for them.
 const ALSO_FLAGS: [(&str, &str); 3] = [
@@ -521,5 +607,82 @@ mod tests {
         fs::write(&first, "another").unwrap();
         let error = link(&program).unwrap_err().to_string();
         assert!(error.contains("is not this program"), "{error}");
+    }
+
+    #[test]
+    fn another_runtime_is_not_displaced() {
+        for (before, named) in [
+            (
+                json!({ "default-runtime": "runsc", "runtimes": { "runsc": { "path": "r" } } }),
+                "runsc",
+            ),
+            (
+                json!({ "runtimes": { "weft": { "path": "/opt/wrapper" } } }),
+                "another program",
+            ),
+        ] {
+            let (_dir, path) = file(Some(&before.to_string()));
+            let error = install(&path, runtime(true)).unwrap_err().to_string();
+            assert!(error.contains(named), "{error}");
+            assert_eq!(undo(&path, &ours()).unwrap(), Setup::Unchanged);
+            assert_eq!(read(&path), before);
+        }
+    }
+
+    #[test]
+    fn undo_restores_the_file_to_the_byte_after_any_number_of_setups() {
+        let resolver = ours();
+        let with_resolver = DaemonSettings {
+            resolver: Some(&resolver),
+            ..runtime(false)
+        };
+        for before in [
+            "{}",
+            "",
+            r#"{"z": 1, "default-runtime": "runc", "dns": [], "runtimes": {}}"#,
+        ] {
+            let (dir, path) = file(Some(before));
+            for wanted in [runtime(false), runtime(true), with_resolver] {
+                install(&path, wanted).unwrap();
+            }
+            undo(&path, &ours()).unwrap();
+            assert_eq!(fs::read_to_string(&path).unwrap(), before);
+            assert_eq!(
+                fs::read_dir(dir.path()).unwrap().count(),
+                2,
+                "it and its backup"
+            );
+        }
+    }
+
+    #[test]
+    fn a_default_that_an_earlier_release_displaced_comes_back() {
+        let before =
+            json!({ "default-runtime": "runsc", "runtimes": { "runsc": { "path": "r" } } });
+        let mut now = before.clone();
+        now["default-runtime"] = json!("weft");
+        now["runtimes"]["weft"] = json!({ "path": RUNC });
+        let (_dir, path) = file(Some(&now.to_string()));
+        fs::write(beside(&path, BACKUP), before.to_string()).unwrap();
+        undo(&path, &ours()).unwrap();
+        assert_eq!(read(&path), before);
+    }
+
+    #[test]
+    fn a_users_arguments_and_servers_beside_ours_stay() {
+        let before = json!({
+            "runtimes": { "weft": { "path": RUNC, "runtimeArgs": ["--debug"] } },
+            "dns": ["169.254.67.83", "192.0.2.99"],
+        });
+        let (_dir, path) = file(Some(&before.to_string()));
+        let resolver = ours();
+        let with_resolver = DaemonSettings {
+            resolver: Some(&resolver),
+            ..runtime(false)
+        };
+        install(&path, with_resolver).unwrap();
+        for key in ["runtimes", "dns"] {
+            assert_eq!(read(&path)[key], before[key]);
+        }
     }
 }

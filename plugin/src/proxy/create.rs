@@ -14,7 +14,7 @@ use weft_api::ContainerId;
 use weft_api::types::Network;
 
 use super::options::show_address;
-use super::{Body, Proxy, ProxyError, RUNTIME, full};
+use super::{Body, Proxy, ProxyError, RUNTIME, full, is_runc};
 use crate::docker::model;
 use crate::network::is_our_driver;
 use crate::runtime::bundle::{NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, refuses, wanted_cidr};
@@ -48,6 +48,15 @@ impl Proxy {
         let asked_for_it = !container.set_runtime();
         container.overrule_image();
         self.apply_options(&mut container, parts.uri.query(), &network);
+        if !asked_for_it {
+            let default = self.daemon.default_runtime().await?;
+            if !is_runc(&default) {
+                let warning = format!(
+                    "weft: this container keeps Docker's default runtime {default:?}, and is attached a moment after its first process started. A sandbox with its own network stack does not see that interface or weft's resolver: -e WEFT_CIDR=none leaves weft out, and --runtime=weft takes runc in place of {default:?}"
+                );
+                return self.create_marked(&parts, container, &warning).await;
+            }
+        }
         let answer = self.pass(with_body(&parts, container.emit())).await?;
         if asked_for_it || answer.status() != StatusCode::BAD_REQUEST {
             return Ok(answer);
@@ -135,12 +144,11 @@ impl Proxy {
         container.set_resolver(network, &search_domains(&host));
     }
 
-    /// A daemon that does not know our runtime: the container is created as it was asked for, marked to
-    /// be attached when it is started, and the caller is told.
+    /// Creates the container again without our runtime, if the daemon refused it for not knowing that.
     async fn without_runtime(
         &self,
         parts: &Parts,
-        mut container: Container,
+        container: Container,
         answer: Response<Body>,
     ) -> Result<Response<Body>, ProxyError> {
         let (head, body) = answer.into_parts();
@@ -148,6 +156,17 @@ impl Proxy {
         if !is_unknown_runtime(&said) {
             return Ok(Response::from_parts(head, full(said)));
         }
+        self.create_marked(parts, container, NO_RUNTIME).await
+    }
+
+    /// Creates a container with the daemon's default runtime, marked to be attached when it is started, and warns the
+    /// caller.
+    async fn create_marked(
+        &self,
+        parts: &Parts,
+        mut container: Container,
+        warning: &str,
+    ) -> Result<Response<Body>, ProxyError> {
         container.mark();
         let answer = self.pass(with_body(parts, container.emit())).await?;
         if !answer.status().is_success() {
@@ -155,7 +174,7 @@ impl Proxy {
         }
         let warn = |created: &mut Value| {
             let mut warnings = created["Warnings"].as_array().cloned().unwrap_or_default();
-            warnings.push(json!(NO_RUNTIME));
+            warnings.push(json!(warning));
             created["Warnings"] = Value::Array(warnings);
         };
         changed(answer, warn).await

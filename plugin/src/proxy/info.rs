@@ -16,7 +16,12 @@ impl Daemon {
 
     /// Whether our runtime is the one of containers that name none.
     pub async fn has_runtime_as_default(&self) -> Result<bool, DaemonError> {
-        Ok(self.info().await?.default_runtime == RUNTIME)
+        Ok(self.default_runtime().await? == RUNTIME)
+    }
+
+    /// The runtime of containers that name none.
+    pub(super) async fn default_runtime(&self) -> Result<String, DaemonError> {
+        Ok(self.info().await?.default_runtime)
     }
 
     /// Where dockerd keeps its containers, as far as it says so.

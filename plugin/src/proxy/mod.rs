@@ -5,7 +5,7 @@
 //!   docker (DOCKER_HOST, from `weft env`) -> proxy -> dockerd
 //!                                             |
 //!             POST containers/create: runtime, resolver put in
-//!             POST containers/ID/start: where dockerd does not know the runtime, attached afterwards
+//!             POST containers/ID/start: one that did not get the runtime is attached afterwards
 //! ```
 //! Everything else is streamed unchanged in both directions: bodies of any length, endless streams, and connections
 //! that switch protocol with or without an upgrade. Each request has its own client and dockerd connections, which
@@ -316,6 +316,11 @@ fn refusal(error: &ProxyError) -> Response<Body> {
     let json = HeaderValue::from_static("application/json");
     response.headers_mut().insert(CONTENT_TYPE, json);
     response
+}
+
+/// Whether a runtime of this name is runc, so that weft's, which wraps runc, takes nothing away in its place.
+pub(crate) fn is_runc(runtime: &str) -> bool {
+    matches!(runtime, "" | "runc" | "io.containerd.runc.v2" | RUNTIME)
 }
 
 /// The runtime in Docker's configuration.

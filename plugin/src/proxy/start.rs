@@ -1,4 +1,4 @@
-//! Starting a container that was marked when it was created: where dockerd does not know our runtime,
+//! Starting a container that was marked when it was created: where it did not get our runtime,
 //! the proxy attaches it, right after its first process started and before the caller hears of it.
 
 use std::time::Duration;

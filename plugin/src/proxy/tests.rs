@@ -66,7 +66,10 @@ impl Scene {
     }
 
     fn asked(&self) -> Vec<(String, String)> {
-        self.asked.lock().unwrap().clone()
+        let mut asked = self.asked.lock().unwrap().clone();
+        // The proxy's own question for the default runtime.
+        asked.retain(|(head, _)| !head.starts_with("GET /info "));
+        asked
     }
 }
 
@@ -253,6 +256,25 @@ async fn a_daemon_that_does_not_know_the_runtime_is_asked_again_without() {
         said.contains("400") && said.contains("Unknown runtime"),
         "{said}"
     );
+}
+
+#[tokio::test]
+async fn another_default_runtime_is_kept_unless_the_caller_names_ours() {
+    let scene = Scene::start(|head, _| {
+        if head.starts_with("GET /info ") {
+            return says("200 OK", &json!({ "DefaultRuntime": "runsc" }));
+        }
+        says("201 Created", &json!({ "Id": "x" }))
+    });
+    let created = || serde_json::from_str::<Value>(&scene.asked().pop().unwrap().1).unwrap();
+    let said = scene.create(&json!({ "Image": "bb:1" })).await;
+    assert!(said.contains("201") && said.contains("runsc"), "{said}");
+    assert_eq!(created()["HostConfig"]["Runtime"], "");
+    assert_eq!(created()["Labels"], json!({ "weft.attach": "start" }));
+    scene
+        .create(&json!({ "HostConfig": { "Runtime": "weft" } }))
+        .await;
+    assert_eq!(created()["HostConfig"]["Runtime"], "weft");
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
@@ -11,6 +12,9 @@ use weft_net::files;
 use super::Setup;
 use crate::{beside, cannot};
 
+/// The ending of the copy that each write leaves.
+pub(super) const BACKUP: &str = ".before-weft";
+
 /// dockerd's configuration as it is now.
 #[derive(Debug)]
 pub(super) struct File {
@@ -19,7 +23,7 @@ pub(super) struct File {
     /// None if there is no file.
     pub(super) json: Option<Map<String, Value>>,
     /// As it was, to the byte.
-    before: Vec<u8>,
+    pub(super) before: Vec<u8>,
 }
 
 impl File {
@@ -45,7 +49,7 @@ impl File {
         if let Some(dir) = self.path.parent() {
             fs::create_dir_all(dir).map_err(cannot("make", dir))?;
         }
-        let copy = beside(&self.path, ".before-weft");
+        let copy = beside(&self.path, BACKUP);
         if self.json.is_some() {
             self.put(&copy, &self.before)?;
         }
@@ -67,11 +71,15 @@ impl File {
         }
     }
 
-    fn put(&self, path: &Path, text: &[u8]) -> anyhow::Result<()> {
+    /// Writes a file with the owner and mode of this one.
+    pub(super) fn put(&self, path: &Path, text: &[u8]) -> anyhow::Result<()> {
         let fresh = beside(&self.path, ".weft-new");
         let fill = |file: &mut fs::File| {
             if self.json.is_some() {
-                file.set_permissions(fs::metadata(&self.path)?.permissions())?;
+                let found = fs::metadata(&self.path)?;
+                // Only root may give a file away.
+                let _ = fchown(&*file, Some(found.uid()), Some(found.gid()));
+                file.set_permissions(found.permissions())?;
             }
             file.write_all(text)
         };

@@ -74,10 +74,8 @@ pub(super) fn add(
     if !servers.is_empty() && !{ known }.any(|known| begins_with(&servers, known)) {
         return None;
     }
-    match before {
-        Some(before) => remove(config, before),
-        // Then all of them were written at once.
-        None => drop(config.remove(SERVERS)),
+    if let Some(before) = before {
+        remove(config, before);
     }
     let ours = resolver.address.to_string();
     let mut added = resolver.clone();
