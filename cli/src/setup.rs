@@ -42,12 +42,15 @@ impl Caller {
     pub(crate) fn setup_cni(&mut self, args: &SetupCniArgs) -> Done {
         let (bin, conf) = (&args.bin_dir, &args.conf_dir);
         if args.undo {
-            return setup::remove(bin, conf).context(NOT_SET_UP);
+            setup::remove(bin, conf).context(NOT_SET_UP)?;
+            self.explain(&setup::notes(conf));
+            return Ok(());
         }
         let [program, network] = setup::install(bin, conf).context(NOT_SET_UP)?;
         let (program, network) = (program.display(), network.display());
         let note = format!("{program} and {network} are in place: podman run --network weft IMAGE");
         self.output.note(&note);
+        self.explain(&setup::notes(conf));
         Ok(())
     }
 

@@ -22,7 +22,9 @@ use crate::caller::{Caller, Done, call};
 impl Caller {
     pub(super) async fn setup_kubernetes(&mut self, args: &SetupKubernetesArgs) -> Done {
         if args.undo {
-            return setup::remove(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP);
+            setup::remove(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
+            self.explain(&setup::notes(&args.conf_dir));
+            return Ok(());
         }
         let mut end = signal(SignalKind::terminate()).context("cannot start")?;
         tokio::select! {
@@ -51,6 +53,7 @@ impl Caller {
         self.output.note(&format!(
             "{program} and {network} are in place: pods of this node are on weft's network"
         ));
+        self.explain(&setup::notes(conf));
         if !setup::has_portmap(bin) {
             self.output.note(&format!(
                 "pods with a hostPort do not get it: there is no plugin `portmap` in {}; Debian's package containernetworking-plugins has it",

@@ -1,12 +1,14 @@
 //! Installs the plugin for this host's container engines: the program and a weft network configuration.
+//!
+//! A configuration that the user wrote or changed is neither replaced nor deleted.
 
 use std::env;
 use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use weft_net::files;
 
 use super::NAME;
@@ -56,14 +58,60 @@ pub fn has_portmap(bin: &Path) -> bool {
 /// # Errors
 /// The file cannot be removed.
 pub fn leave_node(conf: &Path) -> io::Result<()> {
-    unlink(conf, CONF)
+    let network = conf.join(CONF);
+    if is_users(&network) {
+        // Under this name no engine reads it.
+        return fs::rename(&network, network.with_extension("removed"));
+    }
+    files::remove_if_present(&network)
+}
+
+/// Whether there is a network configuration at this path that setup would not have written.
+fn is_users(network: &Path) -> bool {
+    let Ok(text) = fs::read(network) else {
+        return false;
+    };
+    let found = serde_json::from_slice::<Value>(&text).unwrap_or_default();
+    let variants = [(false, false), (false, true), (true, false), (true, true)];
+    !variants
+        .into_iter()
+        .any(|(has_portmap, is_node)| found == configuration(has_portmap, is_node))
+}
+
+/// What the user should know of a directory of networks after setup, or after undoing it.
+pub fn notes(conf: &Path) -> Vec<String> {
+    let network = conf.join(CONF);
+    let mut notes = Vec::new();
+    if is_users(&network) {
+        notes.push(format!(
+            "{} has settings of yours, and stays as it is: delete it if you do not want them",
+            network.display()
+        ));
+    }
+    let files = fs::read_dir(conf).into_iter().flatten().flatten();
+    let is_network = |path: &PathBuf| {
+        path.extension()
+            .is_some_and(|end| end == "conf" || end == "conflist" || end == "json")
+    };
+    let mut networks: Vec<PathBuf> = files.map(|file| file.path()).filter(is_network).collect();
+    networks.sort();
+    match networks.as_slice() {
+        [first, second, ..] if *first == network => notes.push(format!(
+            "containerd and CRI-O use the first network by name, which is weft's and no longer {}",
+            second.display()
+        )),
+        _ => {}
+    }
+    notes
 }
 
 fn describe(conf: &Path, has_portmap: bool, is_node: bool) -> io::Result<PathBuf> {
     fs::create_dir_all(conf)?;
     let network = conf.join(CONF);
-    let text = configuration(has_portmap, is_node);
-    replace(&network, 0o644, |file| file.write_all(text.as_bytes()))?;
+    if !is_users(&network) {
+        let text = format!("{:#}\n", configuration(has_portmap, is_node));
+        replace(&network, 0o644, |file| file.write_all(text.as_bytes()))?;
+    }
     Ok(network)
 }
 
@@ -81,7 +129,7 @@ pub(crate) fn replace(
     })
 }
 
-/// Links this program into a directory under another name, replacing any existing link; returns the link's path.
+/// Links this program into a directory under another name, replacing an earlier link to weft; returns the link's path.
 ///
 /// # Errors
 /// There is something else, or the directory or the link cannot be made.
@@ -100,9 +148,7 @@ pub fn link(dir: &Path, name: &str) -> io::Result<PathBuf> {
 /// There is no link but something else, such as the program itself, or it cannot be removed.
 pub fn unlink(dir: &Path, name: &str) -> io::Result<()> {
     let path = dir.join(name);
-    let found = fs::symlink_metadata(&path);
-    // The plugin may be the copy that a node has.
-    if found.is_ok_and(|found| !found.is_symlink() && ![NAME, CONF].contains(&name)) {
+    if is_foreign(&path) {
         let why = format!(
             "{} exists, and is not a link that weft created: choose another directory, or delete it if nothing uses it",
             path.display()
@@ -112,16 +158,36 @@ pub fn unlink(dir: &Path, name: &str) -> io::Result<()> {
     files::remove_if_present(&path)
 }
 
+/// Whether something is at this path that setup did not put there.
+fn is_foreign(path: &Path) -> bool {
+    // A link that leads nowhere was left by a program that is gone.
+    let Ok(real) = fs::canonicalize(path) else {
+        return false;
+    };
+    if let Ok(target) = fs::read_link(path) {
+        let is_us = env::current_exe().is_ok_and(|own| own == real);
+        return !is_us && !target.ends_with("weft");
+    }
+    // The plugin may be the copy that a node has, unlike a script around it.
+    let mut magic = [0; 4];
+    let read = File::open(path).and_then(|mut file| file.read_exact(&mut magic));
+    !(path.ends_with(NAME) && read.is_ok() && magic == *b"\x7fELF")
+}
+
 /// Removes the plugin and the network configuration.
 ///
 /// # Errors
 /// A file cannot be removed.
 pub fn remove(bin: &Path, conf: &Path) -> io::Result<()> {
     unlink(bin, NAME)?;
-    unlink(conf, CONF)
+    let network = conf.join(CONF);
+    if is_users(&network) {
+        return Ok(());
+    }
+    files::remove_if_present(&network)
 }
 
-fn configuration(has_portmap: bool, is_node: bool) -> String {
+fn configuration(has_portmap: bool, is_node: bool) -> Value {
     let mut weft = json!({
         "type": NAME,
         "isDefaultGateway": true,
@@ -140,8 +206,7 @@ fn configuration(has_portmap: bool, is_node: bool) -> String {
         .into_iter()
         .chain(has_portmap.then_some(portmap))
         .collect();
-    let list = json!({ "cniVersion": "1.0.0", "name": "weft", "plugins": plugins });
-    format!("{list:#}\n")
+    json!({ "cniVersion": "1.0.0", "name": "weft", "plugins": plugins })
 }
 
 #[cfg(test)]
@@ -210,5 +275,27 @@ mod tests {
         }
         unlink(dir.path(), DRIVER).unwrap();
         assert!(fs::symlink_metadata(&program).is_err());
+    }
+
+    #[test]
+    fn a_users_network_and_link_outlast_setup_and_undo() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let (bin, conf) = (dir.path().join("bin"), dir.path());
+        fs::write(conf.join("20-other.conf"), "{}").unwrap();
+        let [_, network] = install(&bin, conf).unwrap();
+        assert!(notes(conf).concat().contains("no longer"));
+        let edited = fs::read_to_string(&network)
+            .unwrap()
+            .replace("true", "false");
+        fs::write(&network, &edited).unwrap();
+        install(&bin, conf).unwrap();
+        remove(&bin, conf).unwrap();
+        assert_eq!(fs::read_to_string(&network).unwrap(), edited);
+        assert!(notes(conf).concat().contains("settings of yours"));
+        leave_node(conf).unwrap();
+        assert!(notes(conf).is_empty() && conf.join("10-weft.removed").exists());
+
+        symlink(conf.join("20-other.conf"), bin.join(DRIVER)).unwrap();
+        assert!(link(&bin, DRIVER).is_err() && unlink(&bin, DRIVER).is_err());
     }
 }
