@@ -5,6 +5,9 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use thiserror::Error;
+
+use crate::service::HEALTH_LABEL;
 
 /// The label of a container that names its namespace; without it that is `default`.
 pub const NAMESPACE_LABEL: &str = "weft.namespace";
@@ -129,7 +132,8 @@ pub struct SetLabels {
     /// Labels from the container engine; none if the engine reports them later.
     #[serde(default)]
     pub engine: Option<BTreeMap<String, String>>,
-    /// Labels set by an operator, which override the engine's; none if unchanged.
+    /// Labels set by an operator, which override the engine's; none if unchanged. They replace the earlier ones, unless
+    /// [`is_health_only`].
     #[serde(default)]
     pub operator: Option<BTreeMap<String, String>>,
 }
@@ -142,16 +146,80 @@ pub struct FormerLabels {
     pub operator: BTreeMap<String, String>,
 }
 
-/// Drops labels that no policy can select on, since images may carry arbitrary ones: keys with `=`, labels longer than
-/// 1 KiB, and any beyond the first 256.
-pub fn selectable(labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let can_be = |(key, value): &(String, String)| {
-        !key.is_empty() && !key.contains('=') && key.len() + value.len() <= MAX_LABEL
-    };
-    labels.into_iter().filter(can_be).take(MAX_LABELS).collect()
+/// Whether operator labels only drain a container or end that, which leaves its other labels in place.
+pub fn is_health_only(labels: &BTreeMap<String, String>) -> bool {
+    labels.keys().eq([HEALTH_LABEL])
 }
 
+/// Why an operator cannot give a label, or select by it.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("no container can have this label: {0}")]
+pub struct LabelError(&'static str);
+
+/// Checks a label that an operator gives or selects by.
+///
+/// # Errors
+/// [`selectable`] would not leave it as it is, or it has a control character.
+pub fn check_label(key: &str, value: &str) -> Result<(), LabelError> {
+    if key.is_empty() || key.contains('=') {
+        Err(LabelError("its key is empty or contains `=`"))
+    } else if key.len() + value.len() > MAX_LABEL {
+        Err(LabelError("it is longer than 1 KiB"))
+    } else if key.chars().chain(value.chars()).any(char::is_control) {
+        Err(LabelError(
+            "it contains a control character, such as a line end",
+        ))
+    } else {
+        Ok(())
+    }
+}
+
+/// Bounds an engine's labels, since images may carry arbitrary ones, without changing what selectors make of them.
+///
+/// Keys that no selector can name are dropped, and values that none can name are replaced. Of more than [`MAX_LABELS`]
+/// labels one too many is left, by which the router knows that they are incomplete.
+pub fn selectable(labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let is_own = |(key, _): &(String, String)| {
+        [NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL].contains(&key.as_str())
+    };
+    let (own, others): (Vec<_>, Vec<_>) = labels.into_iter().partition(is_own);
+    let shorten = |(key, value): (String, String)| {
+        let fits = key.len() + value.len() <= MAX_LABEL;
+        (key, if fits { value } else { TOO_LONG.to_owned() })
+    };
+    own.into_iter()
+        .chain(others)
+        .filter(|(key, _)| (1..=MAX_LABEL).contains(&key.len()) && !key.contains('='))
+        .take(MAX_LABELS + 1)
+        .map(shorten)
+        .collect()
+}
+
+/// Maximum number of labels that an engine, or an operator, gives one container.
+pub const MAX_LABELS: usize = 1024;
 /// Maximum length of a label, in bytes.
 const MAX_LABEL: usize = 1024;
-/// Maximum number of labels per container.
-const MAX_LABELS: usize = 256;
+/// Stands for the value of a longer label.
+const TOO_LONG: &str = "(too long)";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_label_still_exists() {
+        let labels = [("secret", "x".repeat(MAX_LABEL)), ("a=b", String::new())];
+        let labels = selectable(labels.map(|(key, value)| (key.to_owned(), value)).into());
+        assert_eq!(labels, [("secret".into(), TOO_LONG.into())].into());
+    }
+
+    #[test]
+    fn too_many_labels_stay_too_many_and_still_name_their_pod() {
+        let keys = (0..2 * MAX_LABELS).map(|number| format!("a{number}"));
+        let keys = keys.chain([POD_NAME_LABEL.to_owned()]);
+        let labels = selectable(keys.map(|key| (key, String::new())).collect());
+        assert_eq!(labels.len(), MAX_LABELS + 1);
+        assert!(labels.contains_key(POD_NAME_LABEL));
+        assert_eq!(selectable(labels.clone()), labels);
+    }
+}

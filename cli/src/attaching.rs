@@ -15,6 +15,7 @@ use weft_plugin::{AddressSpec, Container, Target};
 use crate::args::{AddressOrTarget, AttachArgs, ExposeArgs};
 use crate::caller::{Caller, Done, call};
 use crate::flag_parsers::Ifname;
+use crate::labels::labels;
 use crate::operands::operands;
 use crate::ping::nickname;
 
@@ -26,7 +27,7 @@ impl Caller {
             dns: !args.without_dns,
             timeout: args.timeout,
             network: args.network,
-            labels: args.labels.into_iter().collect(),
+            labels: labels(args.labels)?,
             bandwidth: args.bandwidth,
             ..AttachOptions::default()
         };

@@ -9,6 +9,7 @@ use weft_api::gateway::{Gateway, GatewayInfo};
 
 use crate::args::gateway::{AddGatewayArgs, GatewayCommand, Users};
 use crate::caller::{Caller, Done};
+use crate::labels::labels;
 use crate::output::{count, joined, table_with_trouble};
 use crate::status::span;
 
@@ -63,7 +64,7 @@ fn gateway(mut args: AddGatewayArgs) -> anyhow::Result<Gateway> {
             "say which containers leave by this gateway: --for KEY=VALUE for those with a label, or --for all"
         );
     }
-    let labels = args.users.into_iter().filter_map(|users| match users {
+    let users = args.users.into_iter().filter_map(|users| match users {
         Users::All => None,
         Users::Label(key, value) => Some((key, value)),
     });
@@ -73,7 +74,7 @@ fn gateway(mut args: AddGatewayArgs) -> anyhow::Result<Gateway> {
         hosts: args.hosts,
         address: args.address,
         interface: args.interface.map(|name| name.as_str().to_owned()),
-        labels: labels.collect(),
+        labels: labels(users)?,
         inner: args.inner,
     })
 }

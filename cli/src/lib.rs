@@ -27,6 +27,7 @@ pub mod flag_parsers;
 mod frames;
 mod gateway;
 pub mod greeting;
+mod labels;
 pub mod launch;
 mod migrate;
 mod operands;

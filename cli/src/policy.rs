@@ -1,6 +1,7 @@
 //! `weft policy`: who may talk to whom.
 
-pub(crate) mod manifests;
+pub(crate) mod documents;
+mod manifests;
 
 use std::net::IpAddr;
 
@@ -10,7 +11,7 @@ use weft_api::policy::{
     ApplyPolicies, DeniedBy, DeniedFlow, PolicyInfo, Source, TestPolicies, TestedPolicies,
 };
 
-use weft_policy::PolicyId;
+use weft_policy::{Policy, PolicyId};
 
 use crate::args::policy::{ApplyPolicyArgs, PolicyCommand, TestPolicyArgs};
 use crate::caller::{Caller, Done};
@@ -54,22 +55,14 @@ impl Caller {
     }
 
     async fn apply_policies(&mut self, args: ApplyPolicyArgs) -> Done {
-        let mut objects = Vec::new();
+        let mut all = Vec::new();
         for file in args.files.iter().chain(&args.filename) {
-            objects.extend(manifests::read(file)?);
+            all.extend(documents::read(file)?);
         }
-        // One file may describe a whole application. Without any policy the router says what is wrong.
-        if objects.iter().any(|object| object["kind"] == KIND) {
-            let kinds = objects.iter().filter_map(|object| object["kind"].as_str());
-            for kind in kinds.filter(|kind| *kind != KIND) {
-                let note =
-                    format!("an object of kind {kind} was skipped: weft applies {KIND} only");
-                self.output.note(&note);
-            }
-            objects.retain(|object| object["kind"] == KIND);
-        }
+        let (policies, notes) = manifests::policies(&all)?;
+        self.explain(&notes);
         let request = ApplyPolicies {
-            manifests: objects,
+            manifests: policies.iter().map(Policy::to_json).collect(),
             dry_run: args.dry_run,
         };
         let applied = self.client.apply_policies(&request).await?;
@@ -113,8 +106,6 @@ impl Caller {
     }
 }
 
-/// The `kind` of a policy manifest.
-const KIND: &str = "NetworkPolicy";
 /// How many of a policy's selected addresses are shown.
 const SHOWN: usize = 4;
 

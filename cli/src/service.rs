@@ -4,6 +4,7 @@ use weft_api::service::{Service, ServiceInfo};
 
 use crate::args::service::ServiceCommand;
 use crate::caller::{Caller, Done};
+use crate::labels::labels;
 use crate::output::{count, joined, table_with_trouble};
 
 impl Caller {
@@ -13,7 +14,7 @@ impl Caller {
                 let service = Service {
                     name: args.name,
                     ports: args.ports,
-                    labels: args.labels.into_iter().collect(),
+                    labels: labels(args.labels)?,
                     addresses: args.addresses,
                 };
                 let added = self.client.apply_service(&service).await?;

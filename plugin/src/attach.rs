@@ -13,6 +13,7 @@ mod bandwidth;
 mod binding;
 mod error;
 mod ifname;
+mod relabel;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -168,6 +169,11 @@ pub async fn attach_found(
         bandwidth: options.bandwidth,
         reflect: false,
     };
+    let selected = if options.labels.is_empty() {
+        relabel::Selected::default()
+    } else {
+        relabel::Selected::observe(client, ns).await
+    };
     make_ranges(client, addresses).await?;
     let mut attachment = Attachment::begin(client, wanted, held, network).await?;
     let making = async {
@@ -178,6 +184,10 @@ pub async fn attach_found(
         attachment.undo().await;
         return Err(error);
     }
+    let former = attachment.former_labels.take().unwrap_or_default();
+    let notes = &mut attachment.notes;
+    notes.extend(relabel::lost_labels(target, &former, &options.labels));
+    notes.extend(selected.lost_policies(client, target).await);
     if docker.is_some() {
         // If this fails, the container is still reattached after a restart, but without these options.
         let kept = kept(&attachment, options);

@@ -13,17 +13,21 @@
 //! Nothing here does I/O or reads a clock. Start with [`Policy`], then [`compile`].
 #![forbid(unsafe_code)]
 
+mod admission;
 mod compile;
 pub mod denied;
+mod field;
 mod id;
 mod manifest;
 mod script;
 mod selector;
 mod shared;
 
+pub use admission::{Rejected, admit};
 pub use compile::{Container, Denied, Isolation, Namespaces, Packet, Verdict, Verdicts, compile};
+pub use field::{ManifestError, Step};
 pub use id::{NameError, PolicyId};
-pub use manifest::{Direction, ManifestError, Policy, Protocol};
+pub use manifest::{Direction, KIND, Policy, Protocol};
 pub use script::{LIST_COMMAND, Parts, TABLE, script};
-pub use selector::Labels;
+pub use selector::{Labels, namespace};
 pub use shared::label_keys;

@@ -1,18 +1,17 @@
 //! A policy as users write it: a manifest of kind `NetworkPolicy`.
-//!
-//! A misspelt field would silently allow or block traffic, so unknown fields in the specification are rejected. Other
-//! Kubernetes data, such as annotations, is ignored.
+
+mod read;
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use thiserror::Error;
+use serde::Serialize;
+use serde_json::{Value, json};
 use weft_api::Cidr;
 
-use crate::id::{NameError, PolicyId};
-use crate::selector::{DEFAULT_NAMESPACE, Labels, Selector, namespace};
+use crate::field::{Field, ManifestError, Origin};
+use crate::id::PolicyId;
+use crate::selector::{Labels, Selector, namespace};
 
 /// Who may talk to the containers that are selected, and whom they may talk to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,63 +21,19 @@ pub struct Policy {
     pub(crate) spec: Spec,
 }
 
-/// Why a manifest is rejected.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum ManifestError {
-    /// It is malformed.
-    #[error("not a valid NetworkPolicy: {0}")]
-    Form(String),
-    /// It is of another kind.
-    #[error(
-        "this is a {kind} of {version}: only NetworkPolicy of networking.k8s.io/v1 is supported"
-    )]
-    Kind {
-        /// Its kind.
-        kind: String,
-        /// Its version.
-        version: String,
-    },
-    /// The name is missing or invalid.
-    #[error(transparent)]
-    Name(#[from] NameError),
-    /// Part of it is semantically invalid.
-    #[error("{0}")]
-    Meaningless(String),
-}
-
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Manifest {
-    #[serde(default = "version")]
-    api_version: String,
-    #[serde(default = "kind")]
-    kind: String,
-    metadata: Metadata,
-    spec: Spec,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct Metadata {
-    name: String,
-    #[serde(default = "default_namespace")]
-    namespace: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Spec {
-    #[serde(default)]
     pub(crate) pod_selector: Selector,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     policy_types: Option<Vec<Direction>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     ingress: Option<Vec<IngressRule>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     egress: Option<Vec<EgressRule>>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct IngressRule {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     from: Vec<Peer>,
@@ -86,8 +41,7 @@ struct IngressRule {
     ports: Vec<Port>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct EgressRule {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     to: Vec<Peer>,
@@ -96,75 +50,51 @@ struct EgressRule {
 }
 
 /// A peer that a rule allows.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Peer {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) pod_selector: Option<Selector>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) namespace_selector: Option<Selector>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ip_block: Option<IpBlock>,
 }
 
 /// An address range, inside or outside the network.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct IpBlock {
     pub(crate) cidr: Cidr,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) except: Vec<Cidr>,
 }
 
 /// The ports that a rule allows.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Port {
-    #[serde(default)]
     pub(crate) protocol: Protocol,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) port: Option<Number>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) end_port: Option<u16>,
 }
 
 /// A port by its number or by the name that its container gives it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged, from = "Written")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
 pub(crate) enum Number {
     Number(u16),
     Name(String),
 }
 
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum Written {
-    Number(u16),
-    Text(String),
-}
-
-/// A port name is never all digits, so a quoted number is a number.
-impl From<Written> for Number {
-    fn from(written: Written) -> Self {
-        match written {
-            Written::Number(number) => Self::Number(number),
-            Written::Text(text) => match text.trim().parse() {
-                Ok(number) => Self::Number(number),
-                Err(_) => Self::Name(text),
-            },
-        }
-    }
-}
-
 weft_wire::labelled! {
     /// The direction of traffic, as seen by the container. The label is the user-facing spelling.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
     pub enum Direction {
         /// To the container.
-        #[serde(alias = "ingress")]
         Ingress = "ingress",
         /// From the container.
-        #[serde(alias = "egress")]
         Egress = "egress",
     }
 }
@@ -172,18 +102,18 @@ weft_wire::labelled! {
 weft_wire::labelled! {
     /// A protocol with ports. The label is the spelling for nftables and for users.
     #[derive(
-        Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+        Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize,
     )]
     pub enum Protocol {
         /// TCP.
         #[default]
-        #[serde(rename = "TCP", alias = "tcp")]
+        #[serde(rename = "TCP")]
         Tcp = "tcp",
         /// UDP.
-        #[serde(rename = "UDP", alias = "udp")]
+        #[serde(rename = "UDP")]
         Udp = "udp",
         /// SCTP.
-        #[serde(rename = "SCTP", alias = "sctp")]
+        #[serde(rename = "SCTP")]
         Sctp = "sctp",
     }
 }
@@ -206,7 +136,7 @@ impl FromStr for Protocol {
         let mut all = Self::ALL.into_iter();
         let known = all.find(|p| p.label().eq_ignore_ascii_case(text));
         let fault = || format!("{text:?} is not a protocol: tcp, udp or sctp");
-        known.ok_or_else(|| ManifestError::Meaningless(fault()))
+        known.ok_or_else(|| ManifestError::at(&[], fault()))
     }
 }
 
@@ -216,54 +146,49 @@ impl Policy {
     /// # Errors
     /// [`ManifestError`] says what is wrong with it.
     pub fn new(manifest: Value) -> Result<Self, ManifestError> {
-        let read = serde_json::from_value(without_nulls(manifest)?);
-        let manifest: Manifest = read.map_err(|e| ManifestError::Form(e.to_string()))?;
-        if (manifest.api_version.as_str(), manifest.kind.as_str()) != (VERSION, KIND) {
-            return Err(ManifestError::Kind {
-                kind: manifest.kind,
-                version: manifest.api_version,
-            });
-        }
-        let Metadata { name, namespace } = &manifest.metadata;
-        let id = PolicyId::new(namespace, name)?;
-        manifest.spec.check()?;
-        let spec = manifest.spec;
-        Ok(Self { id, spec })
+        read::policy(&Field::root(&manifest, Origin::Written))
+    }
+
+    /// Reads a manifest that this or an earlier release has accepted.
+    pub(crate) fn stored(manifest: &Value) -> Result<Self, ManifestError> {
+        read::policy(&Field::root(manifest, Origin::Stored))
     }
 
     /// The fail-closed substitute for a specification that cannot be parsed, such as one from a later release. It
     /// isolates the selected containers, as far as they can be determined, and allows nothing.
     pub fn closed(id: PolicyId, spec: &serde_json::Value) -> Self {
-        let read = |field: &str| spec.get(field).cloned().unwrap_or_default();
-        let selector = serde_json::from_value(read("podSelector"));
-        let selector = selector.ok().filter(|s: &Selector| s.fault().is_none());
-        let types = serde_json::from_value(read("policyTypes"));
-        let types = types.unwrap_or_else(|_| Direction::ALL.to_vec());
+        let spec = Field::root(spec, Origin::Written);
+        let selector = Selector::read(&spec.get("podSelector"));
+        let types = read::directions(&spec.get("policyTypes")).ok();
+        let types = types.filter(|types| !types.is_empty());
+        let types = types.unwrap_or_else(|| Direction::ALL.to_vec());
         let spec = Spec::without_rules(selector.unwrap_or_default(), types);
         Self { id, spec }
     }
 
     /// The manifest, as [`Policy::new`] takes it.
     pub fn to_json(&self) -> Value {
-        let manifest = Manifest {
-            api_version: version(),
-            kind: kind(),
-            metadata: Metadata {
-                name: self.id.name().to_owned(),
-                namespace: self.id.namespace().to_owned(),
-            },
-            spec: self.spec.clone(),
-        };
-        // All keys are strings, and every value can be represented in JSON.
-        serde_json::to_value(manifest).unwrap_or_default()
+        json!({
+            "apiVersion": VERSION,
+            "kind": KIND,
+            "metadata": { "name": self.id.name(), "namespace": self.id.namespace() },
+            "spec": self.spec,
+        })
     }
 
-    /// A policy with the same selector that isolates nothing, to find out which containers it selects.
+    /// A policy that isolates nothing, but makes all hosts publish these labels, to find out what others would select.
     #[must_use]
-    pub fn trial(&self) -> Self {
-        let spec = Spec::without_rules(self.spec.pod_selector.clone(), Vec::new());
+    pub fn trial<'a>(&self, labels: impl IntoIterator<Item = &'a str>) -> Self {
+        let spec = Spec::without_rules(Selector::having(labels), Vec::new());
         let id = self.id.trial();
         Self { id, spec }
+    }
+
+    /// The directions that have a list of rules but are not isolated, so that all their traffic passes.
+    pub fn ignored_rules(&self) -> impl Iterator<Item = Direction> {
+        let written = [self.spec.ingress.is_some(), self.spec.egress.is_some()];
+        let directions = Direction::ALL.into_iter().zip(written);
+        directions.filter_map(|(way, written)| (written && !self.spec.isolates(way)).then_some(way))
     }
 
     /// Whether it isolates the containers that it selects, in any direction.
@@ -328,99 +253,11 @@ impl Spec {
         let rules = |direction| self.rules(direction);
         Direction::ALL.into_iter().flat_map(rules)
     }
-
-    fn check(&self) -> Result<(), ManifestError> {
-        let peers = || self.all_rules().flat_map(|(peers, _)| peers);
-        let selectors = peers().flat_map(|peer| [&peer.pod_selector, &peer.namespace_selector]);
-        let mut selectors = selectors.flatten().chain([&self.pod_selector]);
-        let mut ports = self.all_rules().flat_map(|(_, ports)| ports);
-        let fault = selectors
-            .find_map(Selector::fault)
-            .or_else(|| peers().find_map(Peer::fault))
-            .or_else(|| ports.find_map(Port::fault));
-        fault.map_or(Ok(()), |fault| Err(ManifestError::Meaningless(fault)))
-    }
-}
-
-impl Peer {
-    fn fault(&self) -> Option<String> {
-        let selects = self.pod_selector.is_some() || self.namespace_selector.is_some();
-        match &self.ip_block {
-            None if selects => None,
-            None => Some("a rule names an empty peer: give it a podSelector, a namespaceSelector or an ipBlock".to_owned()),
-            Some(_) if selects => Some("a peer has both an ipBlock and a selector: write them as two peers".to_owned()),
-            Some(block) => {
-                let is_outside = |except: &&Cidr| {
-                    !block.cidr.contains(except.addr()) || except.prefix() <= block.cidr.prefix()
-                };
-                let outside = block.except.iter().find(is_outside);
-                outside.map(|except| format!("the exception {except} is not part of {}", block.cidr))
-            }
-        }
-    }
-}
-
-impl Port {
-    fn fault(&self) -> Option<String> {
-        match (&self.port, self.end_port) {
-            (Some(Number::Name(name)), _) if !is_port_name(name) => Some(format!(
-                "{name:?} is not a port: a number, or a name of lower-case letters, digits and hyphens"
-            )),
-            (Some(Number::Number(0)), _) => Some("0 is not a port".to_owned()),
-            (Some(Number::Number(first)), Some(last)) if last < *first => {
-                Some(format!("the endPort {last} is before the port {first}"))
-            }
-            (Some(Number::Name(_)) | None, Some(last)) => Some(format!(
-                "the endPort {last} needs a port with a number before it"
-            )),
-            _ => None,
-        }
-    }
-}
-
-/// RFC 6335, section 5.1.
-fn is_port_name(name: &str) -> bool {
-    let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    (1..=15).contains(&name.len())
-        && name.chars().all(fits)
-        && name.contains(|c: char| c.is_ascii_lowercase())
-}
-
-/// Treats null fields as absent, except labels: dropping one would make a selector match more.
-fn without_nulls(value: Value) -> Result<Value, ManifestError> {
-    match value {
-        Value::Object(fields) => {
-            let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
-            let fields = fields.map(|(key, value)| {
-                let labels = value.as_object().filter(|_| key == "matchLabels");
-                let mut labels = labels.into_iter().flatten();
-                if let Some((label, _)) = labels.find(|(_, value)| value.is_null()) {
-                    let fault = format!("the label {label} has no value: \"\" is an empty one");
-                    return Err(ManifestError::Meaningless(fault));
-                }
-                Ok((key, without_nulls(value)?))
-            });
-            fields.collect()
-        }
-        Value::Array(items) => items.into_iter().map(without_nulls).collect(),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Ok(value),
-    }
-}
-
-fn version() -> String {
-    VERSION.to_owned()
-}
-
-fn kind() -> String {
-    KIND.to_owned()
-}
-
-fn default_namespace() -> String {
-    DEFAULT_NAMESPACE.to_owned()
 }
 
 const VERSION: &str = "networking.k8s.io/v1";
-const KIND: &str = "NetworkPolicy";
+/// The `kind` of a policy's manifest.
+pub const KIND: &str = "NetworkPolicy";
 
 #[cfg(test)]
 mod tests {
@@ -474,6 +311,8 @@ mod tests {
         assert!(closed.spec.all_rules().next().is_none());
         let closed = Policy::closed(id(), &json!({ "podSelector": 5 }));
         assert!(closed.selects(&labels("web")) && isolates(&closed) == [true, true]);
+        let closed = Policy::closed(id(), &json!({ "policyTypes": [], "until": 5 }));
+        assert_eq!(isolates(&closed), [true, true]);
     }
 
     #[test]
@@ -528,28 +367,49 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_selects_the_same_and_isolates_nobody() {
-        let spec = json!({ "podSelector": { "matchLabels": { "a": "1" } }, "egress": [{}] });
-        let policy = with_spec(spec).unwrap();
-        let trial = policy.trial();
-        for labels in [
-            Labels::new(),
-            Labels::from([("a".to_owned(), "1".to_owned())]),
+    fn a_trial_asks_for_labels_and_isolates_nobody() {
+        let trial = with_spec(json!({ "egress": [{}] })).unwrap().trial(["a"]);
+        assert!(trial.selects(&Labels::from([("a".to_owned(), "1".to_owned())])));
+        assert!(!trial.selects(&Labels::new()) && !trial.isolates());
+        assert_eq!(Policy::stored(&trial.to_json()), Ok(trial));
+    }
+
+    #[test]
+    fn empty_policy_types_are_published_as_absent() {
+        // Earlier releases isolate nothing for an empty list.
+        let policy = with_spec(json!({ "policyTypes": [] })).unwrap();
+        assert_eq!(policy.to_json()["spec"], json!({ "podSelector": {} }));
+    }
+
+    #[test]
+    fn what_earlier_releases_stored_is_read() {
+        let labels = json!({ "matchLabels": { "a=b": "\u{1b}", "": "x".repeat(2000) } });
+        let spec = json!({ "podSelector": labels, "policyTypes": [] });
+        let manifest = json!({ "metadata": { "name": "p" }, "spec": spec });
+        assert!(Policy::stored(&manifest).unwrap().isolates());
+        assert!(Policy::new(manifest).is_err());
+    }
+
+    #[test]
+    fn rules_of_a_direction_that_is_not_isolated_are_pointed_out() {
+        for (spec, ignored) in [
+            (json!({ "ingress": [], "egress": [{}] }), None),
+            (json!({ "egress": [] }), Some(Direction::Egress)),
+            (
+                json!({ "policyTypes": ["Egress"], "ingress": [{}] }),
+                Some(Direction::Ingress),
+            ),
         ] {
-            assert_eq!(trial.selects(&labels), policy.selects(&labels));
+            assert_eq!(with_spec(spec).unwrap().ignored_rules().next(), ignored);
         }
-        assert!(
-            !Direction::ALL
-                .iter()
-                .any(|direction| trial.spec.isolates(*direction))
-        );
-        assert_eq!(Policy::new(trial.to_json()), Ok(trial));
     }
 
     #[test]
     fn the_directions_follow_from_what_is_there() {
         for (spec, ingress, egress) in [
             (json!({}), true, false),
+            (json!({ "policyTypes": [] }), true, false),
+            (json!({ "policyTypes": [], "egress": [{}] }), true, true),
             (json!({ "egress": [] }), true, false),
             (json!({ "egress": [{}] }), true, true),
             (json!({ "policyTypes": ["Egress"] }), false, true),
@@ -570,6 +430,15 @@ mod tests {
         let block = |cidr: &str, except: &str| json!({ "ingress": [{ "from": [{ "ipBlock": { "cidr": cidr, "except": [except] } }] }] });
         for (spec, reason) in [
             (json!({ "podselector": {} }), "podselector"),
+            (json!([]), "spec: found a list"),
+            (json!({ "ingress": [[]] }), "spec.ingress[0]: found a list"),
+            (json!({ "ingress": [null] }), "the item is empty"),
+            (json!({ "podSelector": [] }), "podSelector: found a list"),
+            (json!({ "podSelector": { "role": null } }), "field `role`"),
+            (
+                json!({ "podSelector": { "matchLabels": { "role=db": "" } } }),
+                "no container can have",
+            ),
             (json!({ "ingress": [{ "to": [] }] }), "unknown field `to`"),
             (json!({ "ingress": [{ "from": [{}] }] }), "empty peer"),
             (

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-use weft_api::policy::NAMESPACE_LABEL;
+use serde::Serialize;
+use weft_api::policy::{NAMESPACE_LABEL, check_label};
+
+use crate::field::{Field, Origin, Read};
 
 /// Labels of a container or of a namespace.
 pub type Labels = BTreeMap<String, String>;
@@ -11,16 +13,15 @@ pub type Labels = BTreeMap<String, String>;
 /// The namespace of policies and containers that name none.
 pub(crate) const DEFAULT_NAMESPACE: &str = "default";
 
-/// The namespace a container with these labels is in.
-pub(crate) fn namespace(labels: &Labels) -> &str {
-    labels
-        .get(NAMESPACE_LABEL)
-        .map_or(DEFAULT_NAMESPACE, String::as_str)
+/// The namespace a container with these labels is in. An empty name, as from an unset variable, is none.
+pub fn namespace(labels: &Labels) -> &str {
+    let named = labels.get(NAMESPACE_LABEL).filter(|name| !name.is_empty());
+    named.map_or(DEFAULT_NAMESPACE, String::as_str)
 }
 
 /// A label selector; an empty one matches everything.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Selector {
     #[serde(skip_serializing_if = "Labels::is_empty")]
     match_labels: Labels,
@@ -28,16 +29,15 @@ pub(crate) struct Selector {
     match_expressions: Vec<Requirement>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct Requirement {
     key: String,
     operator: Operator,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     values: Vec<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 enum Operator {
     In,
     NotIn,
@@ -46,6 +46,30 @@ enum Operator {
 }
 
 impl Selector {
+    /// Reads a selector; an absent one is empty.
+    pub(crate) fn read(selector: &Field<'_>) -> Read<Self> {
+        let [labels, expressions] = selector.fields(["matchLabels", "matchExpressions"])?;
+        let label = |(key, field): (&str, Field<'_>)| Ok((key.to_owned(), value(key, &field)?));
+        let labels: Read<Labels> = labels.entries()?.into_iter().map(label).collect();
+        Ok(Self {
+            match_labels: labels?,
+            match_expressions: expressions.list(Requirement::read)?,
+        })
+    }
+
+    /// Selects what has all these labels, with any values.
+    pub(crate) fn having<'a>(keys: impl IntoIterator<Item = &'a str>) -> Self {
+        let exists = |key: &str| Requirement {
+            key: key.to_owned(),
+            operator: Operator::Exists,
+            values: Vec::new(),
+        };
+        Self {
+            match_labels: Labels::new(),
+            match_expressions: keys.into_iter().map(exists).collect(),
+        }
+    }
+
     /// Whether these labels meet every requirement.
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
         let has = |(key, value): (&String, &String)| labels.get(key) == Some(value);
@@ -56,11 +80,6 @@ impl Selector {
     pub(crate) fn keys<'a>(&'a self, into: &mut BTreeSet<&'a str>) {
         into.extend(self.match_labels.keys().map(String::as_str));
         into.extend(self.match_expressions.iter().map(|r| r.key.as_str()));
-    }
-
-    /// Why it is invalid, if it is.
-    pub(crate) fn fault(&self) -> Option<String> {
-        self.match_expressions.iter().find_map(Requirement::fault)
     }
 }
 
@@ -78,17 +97,51 @@ impl Requirement {
         }
     }
 
-    fn fault(&self) -> Option<String> {
-        let Self { key, operator, .. } = self;
-        match (operator, self.values.is_empty()) {
-            (Operator::In | Operator::NotIn, true) => {
-                Some(format!("{operator:?} of the label {key} needs values"))
+    fn read(requirement: &Field<'_>) -> Read<Self> {
+        let [key_field, operator, values] = requirement.fields(["key", "operator", "values"])?;
+        let key = key_field.text()?;
+        check(key, "", &key_field)?;
+        let operator = operator.keyword(&[
+            ("In", Operator::In),
+            ("NotIn", Operator::NotIn),
+            ("Exists", Operator::Exists),
+            ("DoesNotExist", Operator::DoesNotExist),
+        ])?;
+        let values = values.list(|field| value(key, field))?;
+        let fault = match (operator, values.is_empty()) {
+            (Operator::In | Operator::NotIn, true) => "needs values",
+            (Operator::Exists | Operator::DoesNotExist, false) => "takes no values",
+            _ => {
+                let key = key.to_owned();
+                return Ok(Self {
+                    key,
+                    operator,
+                    values,
+                });
             }
-            (Operator::Exists | Operator::DoesNotExist, false) => {
-                Some(format!("{operator:?} of the label {key} takes no values"))
-            }
-            _ => None,
-        }
+        };
+        Err(requirement.error(format!("{operator:?} of the label {key} {fault}")))
+    }
+}
+
+/// The value of a label. It may not be absent: leaving the label out would make a selector match more.
+fn value(key: &str, field: &Field<'_>) -> Read<String> {
+    if field.value.is_null() {
+        let key = key.escape_debug();
+        return Err(field.error(format!(
+            "the label {key} has no value: \"\" is an empty one"
+        )));
+    }
+    let value = field.text()?;
+    check(key, value, field)?;
+    Ok(value.to_owned())
+}
+
+/// Rejects a label that would never match: its containers would not be isolated, or not be kept out by `NotIn`.
+fn check(key: &str, value: &str, field: &Field<'_>) -> Read<()> {
+    match field.origin {
+        Origin::Written => check_label(key, value).map_err(|error| field.error(error)),
+        Origin::Stored => Ok(()),
     }
 }
 
@@ -101,6 +154,17 @@ mod tests {
             .split_whitespace()
             .filter_map(|pair| pair.split_once('='));
         pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
+    }
+
+    fn read(text: &str) -> Read<Selector> {
+        let selector = serde_json::from_str(text).unwrap();
+        Selector::read(&Field::root(&selector, Origin::Written))
+    }
+
+    #[test]
+    fn an_empty_namespace_is_the_default_one() {
+        assert_eq!(namespace(&labels("weft.namespace=")), "default");
+        assert_eq!(namespace(&labels("weft.namespace=shop")), "shop");
     }
 
     #[test]
@@ -147,8 +211,7 @@ mod tests {
                 true,
             ),
         ] {
-            let selector: Selector = serde_json::from_str(selector).unwrap();
-            assert_eq!(selector.fault(), None);
+            let selector = read(selector).unwrap();
             assert_eq!(selector.matches(&labels(of)), expected, "{selector:?} {of}");
         }
     }
@@ -166,8 +229,8 @@ mod tests {
             ),
         ] {
             let text = format!(r#"{{"matchExpressions": [{expression}]}}"#);
-            let selector: Selector = serde_json::from_str(&text).unwrap();
-            assert_eq!(selector.fault().unwrap(), fault);
+            let error = read(&text).unwrap_err().to_string();
+            assert_eq!(error, format!("matchExpressions[0]: {fault}"));
         }
     }
 }

@@ -21,7 +21,7 @@ impl Object for Policy {
     }
 
     fn parse(manifest: &str) -> Option<Self> {
-        Self::new(serde_json::from_str(manifest).ok()?).ok()
+        Self::stored(&serde_json::from_str(manifest).ok()?).ok()
     }
 }
 

@@ -1,5 +1,7 @@
 //! API handlers for network policies.
 
+mod unique_keys;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,23 +12,21 @@ use axum::extract::{Path as Segment, State};
 use axum::http::StatusCode;
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
-use weft_api::{policy as api, routes};
+use weft_api::{ContainerId, policy as api, routes};
 use weft_net::ruleset;
 use weft_policy::{
-    Container, Denied, Packet, Policy, PolicyId, Verdict, compile, denied, label_keys,
+    Container, Denied, Packet, Policy, PolicyId, Verdict, admit, compile, denied, label_keys,
 };
 
+use self::unique_keys::UniqueKeys;
 use super::{Answer, Body, Node, Segment as OfPath, ask};
 use crate::event::{Failure, Holding, PolicyView, Request};
 use crate::run::unix_seconds;
 
 pub(super) fn routes() -> Router<Node> {
     let remove = ask(|Segment(id), reply| Request::RemovePolicy(id, reply));
-    let set_labels = ask(|(OfPath(container), Body(labels)), reply| {
-        Request::SetLabels(container, labels, reply)
-    });
     // These two paths hide the policies that have their names.
     let remove_test = ask(|(), reply| Request::RemovePolicy("test".to_owned(), reply));
     let remove_denied = ask(|(), reply| Request::RemovePolicy("denied".to_owned(), reply));
@@ -39,6 +39,21 @@ pub(super) fn routes() -> Router<Node> {
             get(denied_traffic).delete(remove_denied),
         )
         .route(routes::LABELS, put(set_labels))
+}
+
+async fn set_labels(
+    State(node): State<Node>,
+    OfPath(container): OfPath<ContainerId>,
+    Body(UniqueKeys(labels)): Body<UniqueKeys<api::SetLabels>>,
+) -> Answer<Json<api::FormerLabels>> {
+    for (index, (key, value)) in labels.operator.iter().flatten().enumerate() {
+        if index == api::MAX_LABELS {
+            return Err(Failure::bad(format!("there are more than {index} labels")));
+        }
+        api::check_label(key, value).map_err(|error| Failure::bad(format!("{key:?}: {error}")))?;
+    }
+    let request = |reply| Request::SetLabels(container, labels, reply);
+    node.ask(request).await.map(Json)
 }
 
 async fn policies(State(node): State<Node>) -> Answer<Json<api::Policies>> {
@@ -71,21 +86,16 @@ fn infos<'a>(
 
 async fn apply(
     State(node): State<Node>,
-    Body(body): Body<api::ApplyPolicies>,
+    Body(UniqueKeys(body)): Body<UniqueKeys<api::ApplyPolicies>>,
 ) -> Answer<Json<api::AppliedPolicies>> {
-    let mut policies = Vec::new();
-    for manifest in body.manifests {
-        let name = manifest.pointer("/metadata/name").and_then(Value::as_str);
-        let name = name.unwrap_or("a policy without a name").to_owned();
-        let denied = |error| Failure::bad(format!("{name}: {error}"));
-        policies.push(Policy::new(manifest).map_err(denied)?);
-    }
-    if policies.iter().any(|policy| policy.id.is_trial()) {
-        return Err(
-            Failure::bad("the policy name dry-run is reserved for --dry-run")
-                .hint("choose another name"),
-        );
-    }
+    let policies = admit(&body.manifests).map_err(|rejected| {
+        let manifest = body.manifests.get(rejected.index);
+        let name = manifest.and_then(|manifest| manifest.pointer("/metadata/name"));
+        let name = name
+            .and_then(Value::as_str)
+            .unwrap_or("a policy without a name");
+        Failure::bad(format!("{}: {}", name.escape_debug(), rejected.error))
+    })?;
     if body.dry_run {
         // Runs to completion even if the caller disconnects.
         let tried = tokio::spawn(async move { try_out(&node, policies).await });
@@ -102,13 +112,10 @@ async fn apply(
 
 /// Finds out what policies would select, using a no-op trial policy that asks for the same labels.
 async fn try_out(node: &Node, policies: Vec<Policy>) -> Answer<api::AppliedPolicies> {
-    let Some(mut trial) = policies.first().map(|first| first.trial().to_json()) else {
+    let Some(first) = policies.first() else {
         return Ok(api::AppliedPolicies { policies: vec![] });
     };
-    let labels = label_keys(policies.iter()).into_iter();
-    let labels = labels.map(|key| json!({ "key": key, "operator": "Exists" }));
-    trial["spec"]["podSelector"] = json!({ "matchExpressions": labels.collect::<Vec<_>>() });
-    let trial = Policy::new(trial).map_err(Failure::unavailable)?;
+    let trial = first.trial(label_keys(policies.iter()));
     let id = trial.id.to_string();
     let applied = node
         .ask(|reply| Request::ApplyPolicies(vec![trial], reply))
@@ -219,6 +226,7 @@ fn denials(view: &PolicyView, packets: &[Packet]) -> Vec<Vec<api::DeniedBy>> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
     use tokio::sync::mpsc;
 
     use super::*;
@@ -267,5 +275,24 @@ mod tests {
         assert_eq!(applied.len(), 1);
         assert!(applied[0].id.is_trial() && !applied[0].isolates());
         assert!(label_keys(applied.iter()).contains("role"));
+    }
+
+    #[tokio::test]
+    async fn what_would_be_lost_is_refused_before_the_node_is_asked() {
+        let node = || State(Node::new(mpsc::channel(1).0));
+        let policy = |spec| json!({ "metadata": { "name": "a" }, "spec": spec });
+        let twice = api::ApplyPolicies {
+            manifests: vec![policy(json!({})), policy(json!({ "ingress": [{}] }))],
+            dry_run: false,
+        };
+        let refused = apply(node(), Body(UniqueKeys(twice))).await.unwrap_err();
+        assert!(refused.error.contains("two different"), "{refused:?}");
+        let long = api::SetLabels {
+            engine: None,
+            operator: Some([("role".to_owned(), "x".repeat(1024))].into()),
+        };
+        let container = OfPath(ContainerId::new("c1").unwrap());
+        let refused = set_labels(node(), container, Body(UniqueKeys(long))).await;
+        assert!(refused.unwrap_err().error.contains("longer than"));
     }
 }

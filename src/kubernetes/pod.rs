@@ -2,15 +2,13 @@
 
 use std::fmt::{self, Write};
 
-use weft_api::policy::{NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL, PORTS_LABEL};
+use weft_api::policy::{NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL, PORTS_LABEL, selectable};
 use weft_kubernetes::Pod;
 use weft_policy::Labels;
 
 /// Namespace and name; the namespace is empty for what is in none.
 pub(crate) type Name = (String, String);
 
-/// The most labels of a pod that count, so that there is room for ours.
-const MAX_LABELS: usize = 200;
 /// Bytes of the longest list of ports that a label has room for.
 const MAX_PORTS: usize = 1000;
 
@@ -67,10 +65,9 @@ pub(crate) fn labels(pod: &Pod) -> Labels {
         (POD_NAME_LABEL, metadata.name.clone()),
         (POD_UID_LABEL, metadata.uid.clone()),
     ];
-    let own = metadata.labels.clone().into_iter();
-    let mut labels: Labels = own.take(MAX_LABELS).collect();
+    let mut labels = metadata.labels.clone();
     labels.extend(ours.map(|(key, value)| (key.to_owned(), value)));
-    labels
+    selectable(labels)
 }
 
 /// `web=80/tcp,dns=53/udp`
@@ -113,7 +110,8 @@ mod tests {
             ] }] },
         });
         let pod: Pod = serde_json::from_value(pod).unwrap();
-        let labels = weft_api::policy::selectable(labels(&pod));
+        let labels = labels(&pod);
+        assert_eq!(labels["role"], "web");
         assert_eq!(labels[NAMESPACE_LABEL], "shop");
         assert_eq!(labels[PORTS_LABEL], "http=80/tcp,dns=53/udp");
         let found = PodRef::of(&labels).unwrap();

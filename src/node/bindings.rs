@@ -47,19 +47,36 @@ pub(crate) fn registered(
     bindings.chain(host).collect()
 }
 
+/// Whether two bindings are those of one interface, under different container ids.
+fn is_renamed(old: &BindingState, new: &BindingState) -> bool {
+    old.container != new.container
+        && old.mac == new.mac
+        && !old.addresses.is_empty()
+        && old
+            .addresses
+            .iter()
+            .all(|addr| new.addresses.contains(addr))
+}
+
 impl Node {
     /// Registers an interface that a container has or is about to get.
     pub(super) fn bind(&mut self, body: api::Bind) -> Result<(), Failure> {
         check(&body)?;
-        let binding = BindingState {
+        let mut binding = BindingState {
             container: body.container.to_string(),
             network: body.network.to_string(),
             mac: body.mac.to_string(),
             port: body.port,
             addresses: body.addresses,
         };
-        let port = binding.port.clone();
         let mut bindings = self.persisted.state.bindings.clone();
+        // Attached again under another id, a container keeps its port and its labels, and so its policies.
+        if let Some(former) = bindings.iter().find(|old| is_renamed(old, &binding)) {
+            binding.port.clone_from(&former.port);
+            let labels = &mut self.containers.labels;
+            labels.inherit(&former.container, &binding.container, Instant::now());
+        }
+        let port = binding.port.clone();
         bindings.retain(|other| other.mac != binding.mac && other.port != binding.port);
         bindings.push(binding);
         let number = self.networks.number(&body.network).ok_or_else(|| {

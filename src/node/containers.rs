@@ -16,6 +16,9 @@ use super::labels::KnownLabels;
 use super::shared::Published;
 use crate::state::State;
 
+/// How many containers are named in warnings of one kind.
+const MAX_WARNINGS: usize = 8;
+
 /// Containers and their labels.
 #[derive(Debug)]
 pub(crate) struct Containers {
@@ -61,6 +64,23 @@ impl Node {
         unlabelled
             .map(|binding| binding.container.clone())
             .collect()
+    }
+
+    /// Warnings about local containers that selectors cannot match as their labels were written.
+    pub(super) fn label_warnings(&self) -> Vec<String> {
+        if !self.policies.has_any()
+            && !self.gateways.shared.has_any()
+            && !self.services.shared.has_any()
+        {
+            return Vec::new();
+        }
+        let bindings = self.persisted.state.bindings.iter();
+        let warnings = bindings.filter_map(|binding| {
+            let trouble = self.containers.labels.trouble(&binding.container)?;
+            let address = binding.addresses.first()?;
+            Some(format!("the container at {address} {trouble}"))
+        });
+        warnings.take(MAX_WARNINGS).collect()
     }
 
     /// Updates the labels of a local container; returns its previous operator labels.

@@ -139,8 +139,8 @@ impl Node {
         let bindings = self.persisted.state.bindings.iter();
         let containers: BTreeSet<String> = bindings.map(|b| b.container.clone()).collect();
         for container in containers {
-            let labels = self.containers.labels.of(&container);
-            let pod = labels.as_ref().and_then(PodRef::of);
+            let labels = self.containers.labels.of_engine(&container);
+            let pod = labels.and_then(PodRef::of);
             let told = pod.and_then(|pod| view.labels(&pod).cloned());
             if let (Some(engine), Ok(id)) = (told, ContainerId::new(container)) {
                 let told = SetLabels {

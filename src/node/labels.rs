@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use weft_api::ContainerId;
-use weft_api::policy::{SetLabels, selectable};
+use weft_api::policy::{MAX_LABELS, NAMESPACE_LABEL, SetLabels, is_health_only, selectable};
 use weft_api::types::is_engine_id;
 use weft_plugin::docker::ENDPOINT_PREFIX;
-use weft_policy::Labels;
+use weft_policy::{Labels, PolicyId, namespace};
 
 use crate::state::State;
 
@@ -60,19 +60,62 @@ impl KnownLabels {
         });
         known.since = now;
         let engine = engine.map(selectable).or_else(|| known.engine.clone());
-        let operator = operator.map_or_else(|| known.operator.clone(), selectable);
+        let operator = match operator {
+            None => known.operator.clone(),
+            Some(health) if is_health_only(&health) => {
+                known.operator.clone().into_iter().chain(health).collect()
+            }
+            Some(all) => all,
+        };
         let is_news = known.engine != engine || known.operator != operator;
         (known.engine, known.operator) = (engine, operator);
         is_news
     }
 
-    /// The labels of a container; `None` if its engine has not reported them yet.
+    /// Gives a container's labels to another id by which it is attached, such as that of one of its processes.
+    pub(super) fn inherit(&mut self, from: &str, to: &str, now: Instant) {
+        let known = Known {
+            engine: self.of_engine(from).or(self.of_engine(to)).cloned(),
+            operator: self.of_operator(from),
+            since: now,
+        };
+        self.0.insert(to.to_owned(), known);
+    }
+
+    /// The labels of a container; `None` if its engine has not reported them yet, or too many to keep them all.
     pub(super) fn of(&self, container: &str) -> Option<Labels> {
+        if self.has_too_many(container) {
+            return None;
+        }
         let known = self.0.get(container);
-        let engine = known.and_then(|known| known.engine.clone());
+        let engine = self.of_engine(container).cloned();
         let mut labels = engine.or_else(|| (!is_told_again(container)).then(Labels::new))?;
         labels.extend(known.into_iter().flat_map(|known| known.operator.clone()));
         Some(labels)
+    }
+
+    /// The labels that a container's engine has reported.
+    pub(super) fn of_engine(&self, container: &str) -> Option<&Labels> {
+        self.0.get(container)?.engine.as_ref()
+    }
+
+    fn has_too_many(&self, container: &str) -> bool {
+        let labels = self.of_engine(container);
+        labels.is_some_and(|labels| labels.len() > MAX_LABELS)
+    }
+
+    /// Why no selector can match a container as its labels were written, if so.
+    pub(super) fn trouble(&self, container: &str) -> Option<String> {
+        if self.has_too_many(container) {
+            return Some(format!(
+                "has more than {MAX_LABELS} labels, so every policy isolates it and no selector matches it: remove some"
+            ));
+        }
+        let labels = self.of(container)?;
+        let error = PolicyId::new(namespace(&labels), "any").err()?;
+        Some(format!(
+            "is in a namespace that no policy can isolate: correct its label {NAMESPACE_LABEL}, as {error}"
+        ))
     }
 
     /// Those that an operator gave a container.
@@ -161,5 +204,46 @@ mod tests {
         assert_eq!(known.of(&docker), None);
         known.forget(POD);
         assert_eq!(known.of(POD), Some(Labels::new()));
+    }
+
+    fn set(known: &mut KnownLabels, engine: Option<Labels>, operator: Option<Labels>) {
+        let id = ContainerId::new(POD).unwrap();
+        known.set(&id, SetLabels { engine, operator }, Instant::now());
+    }
+
+    #[test]
+    fn draining_keeps_the_other_labels() {
+        let mut known = KnownLabels::default();
+        let drain = Labels::from([("weft.health".to_owned(), "no".to_owned())]);
+        set(&mut known, None, Some(labels("db")));
+        set(&mut known, None, Some(drain.clone()));
+        let both = labels("db").into_iter().chain(drain).collect();
+        assert_eq!(known.of(POD), Some(both));
+        set(&mut known, None, Some(labels("web")));
+        assert_eq!(known.of(POD), Some(labels("web")));
+    }
+
+    #[test]
+    fn all_labels_count_or_none_does() {
+        let mut known = KnownLabels::default();
+        let mut many: Labels = (1..MAX_LABELS)
+            .map(|number| (format!("a{number}"), String::new()))
+            .chain(labels("db"))
+            .collect();
+        set(&mut known, Some(many.clone()), None);
+        assert_eq!(known.of(POD).as_ref(), Some(&many));
+        assert_eq!(known.trouble(POD), None);
+        many.insert("b".to_owned(), String::new());
+        set(&mut known, Some(many), None);
+        assert_eq!(known.of(POD), None);
+        assert!(known.trouble(POD).unwrap().contains("isolates it"));
+    }
+
+    #[test]
+    fn a_namespace_that_no_policy_can_name_is_reported() {
+        let mut known = KnownLabels::default();
+        let shop = Labels::from([(NAMESPACE_LABEL.to_owned(), "Shop".to_owned())]);
+        set(&mut known, Some(shop), None);
+        assert!(known.trouble(POD).unwrap().contains("\"Shop\""));
     }
 }

@@ -314,6 +314,7 @@ impl Node {
     pub(super) fn own_warnings(&self) -> Vec<String> {
         let mut warnings: Vec<String> = self.host.warnings().collect();
         warnings.extend(self.policies.trouble());
+        warnings.extend(self.label_warnings());
         warnings.extend(self.cluster.warnings());
         warnings.extend(self.gateway_warnings());
         warnings.extend(self.service_warnings());

@@ -209,7 +209,7 @@ fn rules_are_written_once_and_put_back_by_an_nft_that_does_not_print_all() {
 }
 
 #[test]
-fn an_attach_that_fails_leaves_the_labels_as_they_were() {
+fn labels_stay_until_an_attach_replaces_them_and_says_so() {
     if !possible() {
         return;
     }
@@ -233,6 +233,16 @@ fn an_attach_that_fails_leaves_the_labels_as_they_were() {
     let wrong = [&attach[..], &["role=db", "--name", "a..b"]].concat();
     lab.exec("host1", &wrong).failure(1);
     selects("1");
-    lab.ok("host1", &[&attach[..], &["role=db"]].concat());
+    // Nor do draining, attaching without labels, and attaching it by another name take any away.
+    lab.ok("host1", &[&attach[..], &["weft.health=no"]].concat());
+    lab.ok("host1", &attach[..3]);
+    selects("1");
+    let by_process = "ip netns exec c1 sleep 30 & until [ /proc/$!/ns/net -ef /run/netns/c1 ]; do sleep 0.1; done; weft attach pid:$!; code=$?; kill $!; exit $code";
+    lab.ok("host1", &["sh", "-c", by_process]);
+    selects("2");
+    let replace = "weft attach netns:c1 --label role=db 2>&1";
+    let notes = lab.ok("host1", &["sh", "-c", replace]);
+    assert!(notes.contains("has role=web, weft.health=no:"), "{notes}");
+    assert!(notes.contains("no longer select netns:"), "{notes}");
     selects("0");
 }

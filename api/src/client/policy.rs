@@ -49,7 +49,7 @@ impl Client {
         let path = routes::labels(container);
         let request = SetLabels {
             engine: engine.map(selectable),
-            operator: operator.map(selectable),
+            operator,
         };
         let body = emit(&path, Some(&request))?;
         let answer = self.call(Method::PUT, &path, body, Waits::Router).await;

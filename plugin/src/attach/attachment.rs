@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
+use weft_api::policy::is_health_only;
 use weft_api::types::{Bind, JoinNetwork, Network, RemoveNames};
 use weft_api::{CallError, Cidr, Client, ContainerId};
 use weft_net::attach::{
@@ -79,7 +80,7 @@ pub(crate) struct Attachment<'a> {
     joined: bool,
     obtained: Obtained<'a>,
     /// The labels that an operator had given the container, if it was given others.
-    former_labels: Option<BTreeMap<String, String>>,
+    pub(crate) former_labels: Option<BTreeMap<String, String>>,
     /// The addresses that may have been put on an interface which did not have them before; none if no interface was
     /// touched.
     added: Option<Vec<Cidr>>,
@@ -360,6 +361,11 @@ impl<'a> Attachment<'a> {
             let _ = weft_net::attach::detach(wanted.ns, &wanted.ifname, Some(&pairs(added))).await;
         }
         if let Some(former) = self.former_labels.clone() {
+            // Such labels would be added to the new ones instead of replacing them.
+            if is_health_only(&former) {
+                let none = Some(BTreeMap::new());
+                let _ = self.client.set_labels(container, None, none).await;
+            }
             let _ = self.client.set_labels(container, None, Some(former)).await;
         }
         self.obtained.release().await;

@@ -9,12 +9,20 @@ use weft_kubernetes::{Namespace, NetworkPolicy, Node, Object, Pod};
 
 use crate::LaunchArgs;
 use crate::args::setup::{SetupArgs, SetupCommand};
-use crate::policy::manifests;
+use crate::policy::documents;
 
 const MANIFEST: &str = include_str!("../../../../dist/kubernetes.yaml");
 
+fn objects() -> Vec<Value> {
+    let documents = documents::parse("kubernetes.yaml", MANIFEST).unwrap();
+    documents
+        .into_iter()
+        .map(|document| document.value)
+        .collect()
+}
+
 fn object(kind: &str) -> Value {
-    let objects = manifests::parse(Path::new("kubernetes.yaml"), MANIFEST).unwrap();
+    let objects = objects();
     let mut objects = objects.into_iter().filter(|object| object["kind"] == kind);
     let object = objects.next().unwrap();
     assert!(objects.next().is_none(), "there are two of {kind}");
@@ -144,6 +152,6 @@ fn the_account_has_the_rights_that_are_used_and_no_others() {
 /// What is deleted goes in this order, and the pods must see that their rights are gone.
 #[test]
 fn the_pods_are_deleted_last() {
-    let objects = manifests::parse(Path::new("kubernetes.yaml"), MANIFEST).unwrap();
+    let objects = objects();
     assert_eq!(objects.last().unwrap()["kind"], "DaemonSet");
 }
