@@ -52,6 +52,17 @@ impl Paint {
         }
     }
 
+    /// [`printable`] text that keeps these marks.
+    fn printable(self, text: &str) -> String {
+        let text = printable(text);
+        match self {
+            Self::Plain => text,
+            Self::Colour => ["0", "31", "32", "33"].iter().fold(text, |text, code| {
+                text.replace(&format!("\\u001b[{code}m"), &format!("\x1b[{code}m"))
+            }),
+        }
+    }
+
     /// Colour if this stream is a terminal, and `NO_COLOR` is unset or empty (no-color.org).
     fn of(stream: &impl IsTerminal) -> Self {
         let unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
@@ -88,7 +99,7 @@ impl Output {
         if self.json {
             return self.json(value);
         }
-        self.text(&text(value, self.paint))
+        self.text(&self.paint.printable(&text(value, self.paint)))
     }
 
     /// Prints a value as one indented JSON value.
@@ -97,7 +108,7 @@ impl Output {
     /// As [`Output::show`].
     pub fn json(&mut self, value: &(impl Serialize + ?Sized)) -> Result<(), OutputError> {
         let json = serde_json::to_string_pretty(value).map_err(io::Error::from)?;
-        self.text(&format!("{json}\n"))
+        self.text(&format!("{}\n", printable(&json)))
     }
 
     /// Prints text verbatim, regardless of the output format.
@@ -121,23 +132,37 @@ impl Output {
             true => serde_json::to_string(value)?,
             false => value.to_string(),
         };
-        writeln!(self.results, "{line}")?;
+        writeln!(self.results, "{}", printable(&line))?;
         self.results.flush()
     }
 
     /// Prints a note alongside the result.
     pub fn note(&mut self, text: &str) {
         // A failed write to standard error cannot be reported; the same applies below.
-        let _ = writeln!(self.remarks, "weft: {text}");
+        let _ = writeln!(self.remarks, "weft: {}", printable(text));
     }
 
     /// Says what went wrong and what to do.
     pub fn error(&mut self, error: &str, hint: Option<&str>) {
+        let error = printable(error);
         let _ = writeln!(self.remarks, "weft: {} {error}", self.error_label);
         if let Some(hint) = hint {
-            let _ = writeln!(self.remarks, "      {hint}");
+            let _ = writeln!(self.remarks, "      {}", printable(hint));
         }
     }
+}
+
+/// Escapes control characters as JSON does, so that text from a file, an image or a peer cannot drive the terminal.
+fn printable(text: &str) -> String {
+    let mut printable = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() && !matches!(c, '\n' | '\t') {
+            printable.push_str(&format!("\\u{:04x}", u32::from(c)));
+        } else {
+            printable.push(c);
+        }
+    }
+    printable
 }
 
 /// Formats an error with the causes that its message does not already include.
@@ -272,5 +297,26 @@ mod tests {
     fn text_is_marked_only_where_that_is_wanted() {
         assert_eq!(Paint::Plain.bad("failed"), "failed");
         assert_eq!(Paint::Colour.bad("failed"), "\x1b[31mfailed\x1b[0m");
+    }
+
+    #[test]
+    fn foreign_text_cannot_drive_the_terminal() {
+        let label = "a\x1b[2J\r\u{9b}b";
+        let escaped = r"a\u001b[2J\u000d\u009bb";
+        let (mut output, results, remarks) = Output::kept(false);
+        output.paint = Paint::Colour;
+        output.show(label, |text, paint| paint.bad(text)).unwrap();
+        assert_eq!(results.text(), Paint::Colour.bad(escaped));
+        output.note(label);
+        output.error(label, Some(label));
+        assert_eq!(remarks.text().matches(escaped).count(), 3);
+
+        let (mut output, results, _) = Output::kept(true);
+        output.json(label).unwrap();
+        assert!(!results.text().trim_end().contains(char::is_control));
+        assert_eq!(
+            serde_json::from_str::<String>(&results.text()).unwrap(),
+            label
+        );
     }
 }
