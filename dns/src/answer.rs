@@ -315,18 +315,18 @@ mod tests {
     #[test]
     fn a_name_in_whatever_case_gives_its_addresses_and_keeps_the_case() {
         let reply = asked("wEb.WEFT.local.", RecordType::A);
-        assert_eq!(reply.queries[0].name().to_string(), "wEb.WEFT.local.");
-        assert!(reply.authoritative && reply.recursion_available && !reply.truncation);
+        assert_eq!(reply.queries()[0].name().to_string(), "wEb.WEFT.local.");
+        assert!(reply.authoritative() && reply.recursion_available() && !reply.truncated());
         assert_eq!(
-            (reply.id, reply.message_type, reply.recursion_desired),
+            (reply.id(), reply.message_type(), reply.recursion_desired()),
             (7, MessageType::Response, true)
         );
         assert_eq!(addresses_in(&reply), set(["10.32.0.1", "10.32.0.2"]));
         assert!(
             reply
-                .answers
+                .answers()
                 .iter()
-                .all(|r| r.ttl == 1 && r.name.to_string() == "wEb.WEFT.local.")
+                .all(|r| r.ttl() == 1 && r.name().to_string() == "wEb.WEFT.local.")
         );
         assert_eq!(
             addresses_in(&asked("web.weft.local.", RecordType::AAAA)),
@@ -338,10 +338,10 @@ mod tests {
     fn a_bare_label_is_a_name_in_the_domain_and_answered_as_asked() {
         let reply = asked("WEB.", RecordType::A);
         assert_eq!(addresses_in(&reply), set(["10.32.0.1", "10.32.0.2"]));
-        assert_eq!(reply.answers[0].name.to_string(), "WEB.");
+        assert_eq!(reply.answers()[0].name().to_string(), "WEB.");
         let unknown = asked("nobody.", RecordType::A);
         assert_eq!(
-            unknown.response_code,
+            unknown.response_code(),
             ResponseCode::NXDomain,
             "and is not sent upstream"
         );
@@ -376,12 +376,12 @@ mod tests {
             assert_eq!(addresses_in(&asked(name, RecordType::AAAA)), set(["::1"]));
             let other = asked(name, RecordType::NS);
             assert_eq!(
-                (other.response_code, other.answers.len()),
+                (other.response_code(), other.answers().len()),
                 (ResponseCode::NoError, 0)
             );
         }
         let ours = asked("localhost.weft.local.", RecordType::A);
-        assert_eq!(ours.response_code, ResponseCode::NXDomain);
+        assert_eq!(ours.response_code(), ResponseCode::NXDomain);
     }
 
     #[test]
@@ -399,7 +399,7 @@ mod tests {
             ),
         ] {
             let reply = asked(name, kind);
-            assert_eq!(reply.authorities[0].name.to_string(), zone, "{name}");
+            assert_eq!(reply.name_servers()[0].name().to_string(), zone, "{name}");
         }
     }
 
@@ -439,16 +439,16 @@ mod tests {
         ] {
             let reply = asked(name, kind);
             assert_eq!(
-                (reply.response_code, reply.answers.len()),
+                (reply.response_code(), reply.answers().len()),
                 (ResponseCode::NoError, 0),
                 "{name}"
             );
             assert_eq!(
-                reply.authorities[0].record_type(),
+                reply.name_servers()[0].record_type(),
                 RecordType::SOA,
                 "{name}"
             );
-            assert!(reply.authoritative, "{name}");
+            assert!(reply.authoritative(), "{name}");
         }
     }
 
@@ -461,12 +461,12 @@ mod tests {
             "example.com.weft.local.",
         ] {
             let reply = asked(name, RecordType::A);
-            assert_eq!(reply.response_code, ResponseCode::NXDomain, "{name}");
-            let RData::SOA(soa) = &reply.authorities[0].data else {
+            assert_eq!(reply.response_code(), ResponseCode::NXDomain, "{name}");
+            let RData::SOA(soa) = reply.name_servers()[0].data() else {
                 panic!("{reply:?}")
             };
-            assert_eq!((soa.minimum, reply.authorities[0].ttl), (1, 1));
-            assert_eq!(reply.authorities[0].name.to_string(), "weft.local.");
+            assert_eq!((soa.minimum(), reply.name_servers()[0].ttl()), (1, 1));
+            assert_eq!(reply.name_servers()[0].name().to_string(), "weft.local.");
         }
     }
 
@@ -474,17 +474,21 @@ mod tests {
     fn a_label_with_a_dot_inside_is_not_taken_for_two_labels() {
         let name = rr::Name::from_labels([&b"a.sub"[..], b"weft", b"local"]).unwrap();
         let reply = answered(&bytes(&message(name, RecordType::A)), Transport::Udp);
-        assert_eq!(reply.response_code, ResponseCode::NXDomain);
+        assert_eq!(reply.response_code(), ResponseCode::NXDomain);
     }
 
     #[test]
     fn the_reverse_of_a_known_address_gives_its_names() {
         let reply = asked("1.0.32.10.IN-ADDR.arpa.", RecordType::PTR);
-        let names: Vec<String> = reply.answers.iter().map(|r| r.data.to_string()).collect();
+        let names: Vec<String> = reply
+            .answers()
+            .iter()
+            .map(|r| r.data().to_string())
+            .collect();
         assert_eq!(names, ["db.weft.local.", "web.weft.local."], "in one order");
         let six = format!("1.{}0.0.d.f.ip6.arpa.", "0.".repeat(27));
         assert_eq!(
-            asked(&six, RecordType::PTR).answers[0].data.to_string(),
+            asked(&six, RecordType::PTR).answers()[0].data().to_string(),
             "web.weft.local."
         );
     }
@@ -509,10 +513,10 @@ mod tests {
     #[test]
     fn all_types_at_once_get_the_short_answer() {
         let reply = asked("web.weft.local.", RecordType::ANY);
-        assert_eq!(reply.answers.len(), 1);
-        assert_eq!(reply.answers[0].record_type(), RecordType::HINFO);
+        assert_eq!(reply.answers().len(), 1);
+        assert_eq!(reply.answers()[0].record_type(), RecordType::HINFO);
         assert_eq!(
-            asked("nobody.weft.local.", RecordType::ANY).response_code,
+            asked("nobody.weft.local.", RecordType::ANY).response_code(),
             ResponseCode::NXDomain
         );
     }
@@ -520,24 +524,24 @@ mod tests {
     #[test]
     fn the_domain_itself_has_a_record_of_authority() {
         let reply = asked("weft.local.", RecordType::SOA);
-        assert_eq!(reply.answers[0].record_type(), RecordType::SOA);
+        assert_eq!(reply.answers()[0].record_type(), RecordType::SOA);
     }
 
     #[test]
     fn zone_transfers_and_other_classes_are_refused() {
         assert_eq!(
-            asked("weft.local.", RecordType::AXFR).response_code,
+            asked("weft.local.", RecordType::AXFR).response_code(),
             ResponseCode::Refused
         );
         assert_eq!(
-            asked("example.com.", RecordType::IXFR).response_code,
+            asked("example.com.", RecordType::IXFR).response_code(),
             ResponseCode::Refused
         );
         let mut chaos = question("web.weft.local.", RecordType::TXT);
-        chaos.queries[0].set_query_class(DNSClass::CH);
+        chaos.queries_mut()[0].set_query_class(DNSClass::CH);
         let reply = answered(&bytes(&chaos), Transport::Udp);
         assert_eq!(
-            (reply.response_code, reply.authoritative),
+            (reply.response_code(), reply.authoritative()),
             (ResponseCode::Refused, false)
         );
     }
@@ -545,12 +549,15 @@ mod tests {
     #[test]
     fn a_query_with_no_question_or_two_is_malformed() {
         let mut two = question("web.weft.local.", RecordType::A);
-        two.queries.push(two.queries[0].clone());
+        two.add_query(two.queries()[0].clone());
         let mut none = two.clone();
-        none.queries.clear();
+        none.queries_mut().clear();
         for message in [two, none] {
             let reply = answered(&bytes(&message), Transport::Udp);
-            assert_eq!((reply.response_code, reply.id), (ResponseCode::FormErr, 7));
+            assert_eq!(
+                (reply.response_code(), reply.id()),
+                (ResponseCode::FormErr, 7)
+            );
         }
     }
 
@@ -563,10 +570,10 @@ mod tests {
             OpCode::Unknown(9),
         ] {
             let mut message = question("web.weft.local.", RecordType::A);
-            message.metadata.op_code = code;
+            message.set_op_code(code);
             let reply = answered(&bytes(&message), Transport::Udp);
             assert_eq!(
-                (reply.response_code, reply.op_code),
+                (reply.response_code(), reply.op_code()),
                 (ResponseCode::NotImp, code)
             );
         }
@@ -585,21 +592,25 @@ mod tests {
 
     #[test]
     fn a_client_that_speaks_edns_is_answered_in_kind() {
-        assert!(asked("web.weft.local.", RecordType::A).edns.is_none());
+        assert!(
+            asked("web.weft.local.", RecordType::A)
+                .extensions()
+                .is_none()
+        );
         let mut query = question("web.weft.local.", RecordType::A);
         query.set_edns(edns(4096));
         let reply = answered(&bytes(&query), Transport::Udp);
-        let ours = reply.edns.unwrap();
+        let ours = reply.extensions().clone().unwrap();
         assert_eq!(
             (ours.version(), ours.max_payload(), ours.flags().dnssec_ok),
             (0, 1232, true)
         );
-        query.edns.as_mut().unwrap().set_version(1);
+        query.extensions_mut().as_mut().unwrap().set_version(1);
         let reply = answered(&bytes(&query), Transport::Udp);
         assert_eq!(
             (
-                u16::from(reply.response_code),
-                reply.edns.unwrap().version()
+                u16::from(reply.response_code()),
+                reply.extensions().clone().unwrap().version()
             ),
             (16, 0),
             "BADVERS"
@@ -616,7 +627,13 @@ mod tests {
             };
             let reply = Message::from_vec(&bytes).unwrap();
             *orders
-                .entry(reply.answers.iter().map(|r| r.data.to_string()).collect())
+                .entry(
+                    reply
+                        .answers()
+                        .iter()
+                        .map(|r| r.data().to_string())
+                        .collect(),
+                )
                 .or_default() += 1;
         }
         assert_eq!(orders.len(), 6);
@@ -636,15 +653,19 @@ mod tests {
             over_udp.len()
         );
         let cut = Message::from_vec(&over_udp).unwrap();
-        assert!(cut.truncation);
-        assert_eq!(cut.answers.len(), (512 - 12 - 22) / 16);
+        assert!(cut.truncated());
+        assert_eq!(cut.answers().len(), (512 - 12 - 22) / 16);
         let whole = answered(&query, Transport::Tcp);
-        assert_eq!((whole.truncation, addresses_in(&whole).len()), (false, 50));
+        assert_eq!((whole.truncated(), addresses_in(&whole).len()), (false, 50));
         let mut large = question("fifty.weft.local.", RecordType::A);
         large.set_edns(edns(1232));
         let whole = answered(&bytes(&large), Transport::Udp);
         assert_eq!(
-            (whole.truncation, whole.answers.len(), whole.edns.is_some()),
+            (
+                whole.truncated(),
+                whole.answers().len(),
+                whole.extensions().is_some()
+            ),
             (false, 50, true)
         );
     }
@@ -670,7 +691,7 @@ mod tests {
                 panic!()
             };
             let reply = Message::from_vec(&bytes).unwrap();
-            assert!(reply.truncation && addresses_in(&reply).len() == reply.answers.len());
+            assert!(reply.truncated() && addresses_in(&reply).len() == reply.answers().len());
             assert!(
                 (limit - 40..=limit).contains(&bytes.len()),
                 "{}",
@@ -702,7 +723,7 @@ mod tests {
                 panic!()
             };
             let reply = Message::from_vec(&bytes).unwrap();
-            assert_eq!((reply.answers.len(), reply.truncation), (answers, false));
+            assert_eq!((reply.answers().len(), reply.truncated()), (answers, false));
             assert!(bytes.len() <= 512);
         }
     }
@@ -714,7 +735,7 @@ mod tests {
         let (short, long) = (reply(200), reply(1000));
         assert_eq!(over_udp(short.clone(), &bytes(&query)), short);
         let cut = Message::from_vec(&over_udp(long.clone(), &bytes(&query))).unwrap();
-        assert!(cut.truncation && cut.id == 7 && cut.queries == query.queries);
+        assert!(cut.truncated() && cut.id() == 7 && cut.queries() == query.queries());
         query.set_edns(edns(1232));
         assert_eq!(over_udp(long.clone(), &bytes(&query)), long);
     }
@@ -723,9 +744,12 @@ mod tests {
     fn a_failure_repeats_the_question() {
         let query = bytes(&question("example.com.", RecordType::A));
         let reply = Message::from_vec(&failure(&query).unwrap()).unwrap();
-        assert_eq!((reply.response_code, reply.id), (ResponseCode::ServFail, 7));
-        assert_eq!(reply.queries[0].name().to_string(), "example.com.");
-        assert!(reply.recursion_available && !reply.authoritative);
+        assert_eq!(
+            (reply.response_code(), reply.id()),
+            (ResponseCode::ServFail, 7)
+        );
+        assert_eq!(reply.queries()[0].name().to_string(), "example.com.");
+        assert!(reply.recursion_available() && !reply.authoritative());
     }
 
     proptest! {
@@ -767,7 +791,7 @@ mod tests {
                 prop_assert_eq!(&bytes[..2], &query[..2]);
                 prop_assert!(over_tcp || bytes.len() <= 1232);
                 let reply = Message::from_vec(&bytes);
-                prop_assert!(reply.is_ok_and(|r| r.message_type == MessageType::Response));
+                prop_assert!(reply.is_ok_and(|r| r.message_type() == MessageType::Response));
                 prop_assert!(failed.is_some());
             }
             Answer::Forward => {
@@ -850,8 +874,9 @@ mod tests {
     }
 
     fn message(name: rr::Name, kind: RecordType) -> Message {
-        let mut message = Message::new(7, MessageType::Query, OpCode::Query);
-        message.metadata.recursion_desired = true;
+        let mut message = Message::new();
+        message.set_id(7);
+        message.set_recursion_desired(true);
         message.add_query(op::Query::query(name, kind));
         message
     }
@@ -868,9 +893,9 @@ mod tests {
 
     fn addresses_in(reply: &Message) -> BTreeSet<String> {
         reply
-            .answers
+            .answers()
             .iter()
-            .map(|record| record.data.to_string())
+            .map(|record| record.data().to_string())
             .collect()
     }
 

@@ -302,7 +302,7 @@ impl Cluster {
             self.tell_topology(false);
         }
         self.deliver();
-        if self.steps.is_multiple_of(GOSSIP_STEPS) {
+        if self.steps % GOSSIP_STEPS == 0 {
             self.gossip();
         }
         for n in 0..self.peers.len() {

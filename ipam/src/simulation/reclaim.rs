@@ -264,14 +264,14 @@ fn one_against_two(seed: u64) {
     cluster.link_all(&[0, 3, 4]);
     busy(&mut cluster, &mut containers, 20);
     // An elector is restarted during the count.
-    let restarted = cluster.rng.next_u64().is_multiple_of(2);
+    let restarted = cluster.rng.next_u64() % 2 == 0;
     if restarted {
         cluster.stop(1);
         cluster.start_all();
     }
     busy(&mut cluster, &mut containers, 60);
     // It has been taken over since, but has not voted.
-    if cluster.rng.next_u64().is_multiple_of(2) {
+    if cluster.rng.next_u64() % 2 == 0 {
         cluster.restore(0, old_disk);
         busy(&mut cluster, &mut containers, 5);
     }
@@ -308,7 +308,7 @@ fn at_random(seed: u64) {
         match cluster.rng.next_u64() % 8 {
             0 | 1 => {
                 let all = 0..5;
-                let side = all.filter(|_| cluster.rng.next_u64().is_multiple_of(2));
+                let side = all.filter(|_| cluster.rng.next_u64() % 2 == 0);
                 let side: Vec<usize> = side.collect();
                 cluster.cut(&side.into_iter().collect());
             }
