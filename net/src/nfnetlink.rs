@@ -1,8 +1,10 @@
-//! Requests to the packet filter that need no `nft`: the generation of the rules, whether a table exists, and deleting
-//! tracked flows. They concern this thread's network namespace.
+//! Requests to the packet filter that need no `nft`: the generation of the rules, whether a table exists, transactions, and
+//! deleting tracked flows. They concern this thread's network namespace.
 
-use std::os::fd::AsRawFd;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
 
+use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
@@ -44,37 +46,80 @@ pub(crate) fn forget_flows(mark: u32) {
 }
 
 /// A netlink attribute with a short value, padded.
-fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let length = 4 + value.len();
     let mut bytes = [&(length as u16).to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
     bytes.resize(length.next_multiple_of(4), 0);
     bytes
 }
 
+/// Creates nftables objects of a family in one transaction; each request is an `NFT_MSG_NEW…` with its attributes.
+/// Returns the socket, to which tables that have an owner belong.
+pub(crate) fn commit(family: u8, requests: &[(i32, Vec<u8>)]) -> io::Result<OwnedFd> {
+    let mut batch = message(BATCH_BEGIN, REQUEST, [ANY_FAMILY, 0, 0, NFTABLES], &[]);
+    for (kind, attributes) in requests {
+        let kind = u16::from_be_bytes([NFTABLES, *kind as u8]);
+        batch.extend(message(kind, CREATE, [family, 0, 0, 0], attributes));
+    }
+    batch.extend(message(
+        BATCH_END,
+        REQUEST,
+        [ANY_FAMILY, 0, 0, NFTABLES],
+        &[],
+    ));
+    let socket = send_new(&batch)?;
+    // The kernel has dealt with the batch when `send` returns, and answers only what it refuses.
+    let mut answer = [0; HEADERS];
+    match recv(socket.as_raw_fd(), &mut answer, MsgFlags::MSG_DONTWAIT) {
+        Err(Errno::EAGAIN) => Ok(socket),
+        Err(error) => Err(error.into()),
+        Ok(_) => {
+            let [.., a, b, c, d] = answer;
+            let error = i32::from_ne_bytes([a, b, c, d]);
+            Err(io::Error::from_raw_os_error(error.saturating_neg()))
+        }
+    }
+}
+
 /// Sends a request with these attributes and waits for the answer, which the kernel gives at once.
 fn ask(kind: u16, family: u8, attributes: &[u8]) -> Option<Vec<u8>> {
-    let (domain, flags) = (AddressFamily::Netlink, SockFlag::SOCK_CLOEXEC);
-    let socket = socket(domain, SockType::Raw, flags, SockProtocol::NetlinkNetFilter).ok()?;
-    let length = u32::try_from(HEADERS + attributes.len()).ok()?;
-    let request = [
-        &length.to_ne_bytes()[..],
-        &kind.to_ne_bytes(),
-        &REQUEST.to_ne_bytes(),
-        &[0; 8],
-        &[family, 0, 0, 0],
-        attributes,
-    ];
-    send(socket.as_raw_fd(), &request.concat(), MsgFlags::empty()).ok()?;
+    let socket = send_new(&message(kind, REQUEST | ACK, [family, 0, 0, 0], attributes)).ok()?;
     let mut answer = vec![0; 1024];
     let length = recv(socket.as_raw_fd(), &mut answer, MsgFlags::empty()).ok()?;
     answer.truncate(length);
     Some(answer)
 }
 
+/// Sends bytes from a new socket.
+fn send_new(bytes: &[u8]) -> io::Result<OwnedFd> {
+    let (domain, flags) = (AddressFamily::Netlink, SockFlag::SOCK_CLOEXEC);
+    let socket = socket(domain, SockType::Raw, flags, SockProtocol::NetlinkNetFilter)?;
+    send(socket.as_raw_fd(), bytes, MsgFlags::empty())?;
+    Ok(socket)
+}
+
+/// A short netlink message with its `nfgenmsg`.
+fn message(kind: u16, flags: u16, general: [u8; 4], attributes: &[u8]) -> Vec<u8> {
+    let length = (HEADERS + attributes.len()) as u32;
+    let parts = [
+        &length.to_ne_bytes()[..],
+        &kind.to_ne_bytes(),
+        &flags.to_ne_bytes(),
+        &[0; 8],
+        &general,
+        attributes,
+    ];
+    parts.concat()
+}
+
 /// Bytes of `nlmsghdr` and `nfgenmsg`.
 const HEADERS: usize = 20;
-/// `NLM_F_REQUEST | NLM_F_ACK`.
-const REQUEST: u16 = 0x5;
+const REQUEST: u16 = libc::NLM_F_REQUEST as u16;
+const ACK: u16 = libc::NLM_F_ACK as u16;
+const CREATE: u16 = REQUEST | (libc::NLM_F_CREATE | libc::NLM_F_APPEND) as u16;
+const BATCH_BEGIN: u16 = libc::NFNL_MSG_BATCH_BEGIN as u16;
+const BATCH_END: u16 = libc::NFNL_MSG_BATCH_END as u16;
+const NFTABLES: u8 = libc::NFNL_SUBSYS_NFTABLES as u8;
 /// `NLMSG_ERROR`.
 const ERROR: u16 = 2;
 /// `NFPROTO_UNSPEC`.

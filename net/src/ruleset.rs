@@ -5,6 +5,7 @@
 //! only the last version is written next.
 
 mod contents;
+mod interlock;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +14,12 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tracing::{info, warn};
 
-use self::contents::contents;
+use self::contents::{contents, emptied};
+use self::interlock::Interlock;
+pub use self::interlock::Stamps;
 use crate::forward::changes::{Changes, rest_after};
 use crate::nfnetlink;
 use crate::nft::{self, NftError};
@@ -63,6 +66,8 @@ pub struct Ruleset {
 struct Order {
     number: u64,
     make: Option<Make>,
+    /// The rules of an earlier run need not stay any longer.
+    is_grace_over: bool,
 }
 
 impl std::fmt::Debug for Order {
@@ -93,6 +98,13 @@ impl Ordered {
         self.outcomes.borrow().number >= self.number
     }
 
+    /// Waits for that, however long it takes.
+    pub async fn settled(&mut self) {
+        let is_done = |outcome: &Outcome| outcome.number >= self.number;
+        // An error means that the task has ended, and the router with it.
+        let _ = self.outcomes.wait_for(is_done).await;
+    }
+
     /// Waits until they, or later ones, are in force.
     ///
     /// # Errors
@@ -117,17 +129,28 @@ impl Ruleset {
     /// Starts maintaining `table`, which includes its family. `look` holds `nft` arguments that print part of it if it
     /// exists. Rules from an earlier run are kept for `grace`, until the desired rules are known again.
     pub fn start(table: &'static str, look: &'static [&'static str], grace: Duration) -> Self {
-        Self::start_or_warn((table, look), grace, None)
+        Self::start_with((table, look), grace, None, None)
     }
 
-    fn start_or_warn(table: Table, grace: Duration, harm: Option<&'static str>) -> Self {
+    /// Starts maintaining a filter of bridged frames that fails closed: while another program has removed it, frames
+    /// without its `stamps` are dropped.
+    pub fn start_interlocked(table: Table, grace: Duration, stamps: Stamps) -> Self {
+        Self::start_with(table, grace, None, Some(stamps))
+    }
+
+    fn start_with(
+        table: Table,
+        grace: Duration,
+        harm: Option<&'static str>,
+        stamps: Option<Stamps>,
+    ) -> Self {
         let (orders, ordered) = watch::channel(Order::default());
         let (sender, outcomes) = watch::channel(Outcome::default());
         let until = Instant::now() + grace;
         Self {
             orders,
             outcomes,
-            _task: JoinSet::from_iter([keep(table, harm, until, ordered, sender)]),
+            _task: JoinSet::from_iter([keep(table, harm, stamps, until, ordered, sender)]),
         }
     }
 
@@ -141,6 +164,16 @@ impl Ruleset {
         });
         Ordered {
             number,
+            outcomes: self.outcomes.clone(),
+        }
+    }
+
+    /// Ends the grace of an earlier run's rules, since the desired ones are known; returns the last order.
+    pub fn end_grace(&self) -> Ordered {
+        let end = |order: &mut Order| !std::mem::replace(&mut order.is_grace_over, true);
+        self.orders.send_if_modified(end);
+        Ordered {
+            number: self.orders.borrow().number,
             outcomes: self.outcomes.clone(),
         }
     }
@@ -164,7 +197,7 @@ impl OptionalTable {
     pub(crate) fn start(name: &'static str, look: &'static [&str], harm: &'static str) -> Self {
         Self {
             name,
-            rules: Ruleset::start_or_warn((name, look), Duration::ZERO, Some(harm)),
+            rules: Ruleset::start_with((name, look), Duration::ZERO, Some(harm), None),
             script: String::new(),
         }
     }
@@ -235,16 +268,18 @@ pub(crate) fn change(table: &str, before: &Parts, parts: &Parts) -> String {
 async fn keep(
     (table, look): Table,
     harm: Option<&str>,
+    stamps: Option<Stamps>,
     until: Instant,
     mut orders: watch::Receiver<Order>,
     outcomes: watch::Sender<Outcome>,
 ) {
-    if orders.changed().await.is_err() {
+    if orders.wait_for(|order| order.make.is_some()).await.is_err() {
         return;
     }
     if exists((table, look)).await {
-        sleep_until(until).await;
+        let _ = timeout_at(until, orders.wait_for(|order| order.is_grace_over)).await;
     }
+    let mut interlock = stamps.map(Interlock::new);
     // Subscribe before writing the rules, so that no change to them is missed.
     let mut changes = Changes::watch();
     // What is in force, as far as is known, how `nft` prints it, and in which generation of the host's rules it did.
@@ -273,6 +308,11 @@ async fn keep(
             Ok(parts) => spawn_blocking(move || (change(table, &known, &parts), parts)).await,
             Err(error) => Err(error),
         };
+        if let (Ok((_, parts)), Some(interlock)) = (&made, &mut interlock) {
+            if parts.is_empty() {
+                interlock.release();
+            }
+        }
         let mut is_same = false;
         let done = match made {
             // Nothing is wanted, and nothing is there: no tool is needed for that.
@@ -281,7 +321,7 @@ async fn keep(
                 is_same = script.is_empty();
                 let applied = match is_same {
                     true => Ok(()),
-                    false => nft::apply_in_background(script).await,
+                    false => write((table, look), script).await,
                 };
                 applied.map(|()| before = parts).map_err(RulesetError::from)
             }
@@ -314,6 +354,9 @@ async fn keep(
             let is_twice = is_second_try && printed.is_some() && printed == there;
             is_sure = seen == ours || is_twice;
             there = printed;
+        }
+        if let Some(interlock) = interlock.as_mut().filter(|_| !before.is_empty()) {
+            interlock.engage();
         }
         outcomes.send_replace(Outcome {
             number: order.number,
@@ -348,6 +391,20 @@ async fn keep(
             }
         }
     }
+}
+
+/// Runs a script of [`change`]. One that writes the table anew keeps what packets wrote into its sets, if it can.
+async fn write((table, look): Table, script: String) -> Result<(), NftError> {
+    let anew = script.strip_prefix(&none_of(table));
+    if let Some(made) = anew.filter(|made| made.contains("flags dynamic")) {
+        if let Some(there) = contents((table, look)).await {
+            let keeping = emptied(table, &there, made) + made;
+            if nft::apply_in_background(keeping).await.is_ok() {
+                return Ok(());
+            }
+        }
+    }
+    nft::apply_in_background(script).await
 }
 
 /// Waits for a change by another program, but not before this time.
@@ -456,6 +513,28 @@ mod tests {
             until(&[84]).await;
             rules.order(Parts::new).in_force().await.unwrap();
             assert_eq!((print(LIST_COMMAND).await, rules.trouble()), (None, None));
+        });
+    }
+
+    #[test]
+    fn what_packets_wrote_outlives_a_restart() {
+        testing::in_namespace(async |_, _| {
+            let set =
+                |name| format!("add set {TABLE} {name} {{ type ipv4_addr; flags dynamic; }}\n");
+            let with = move |name, port| {
+                let mut parts = parts(&[port]);
+                parts.insert((1, "set".to_owned()), [set(name), String::new()]);
+                parts
+            };
+            let write = format!("add element {TABLE} flows {{ 10.0.0.1 }}\n");
+            let earlier = change(TABLE, &Parts::new(), &with("flows", 81)) + &set("old") + &write;
+            nft::apply(earlier).await.unwrap();
+            let rules = Ruleset::start(TABLE, LIST_COMMAND, Duration::from_secs(3600));
+            rules.order(move || with("flows", 82));
+            rules.end_grace().in_force().await.unwrap();
+            until(&[82]).await;
+            let sets = print(&["list", "sets"]).await.unwrap();
+            assert!(sets.contains("10.0.0.1") && !sets.contains("old"), "{sets}");
         });
     }
 

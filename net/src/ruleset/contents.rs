@@ -1,5 +1,7 @@
 //! Listing an nftables table, to see later whether somebody has changed it.
 
+use std::collections::BTreeSet;
+
 use crate::nfnetlink::lacks_table;
 use crate::nft;
 
@@ -28,6 +30,34 @@ pub(super) async fn contents((table, look): (&str, &[&str])) -> Option<String> {
         contents += &print(&["-s", "list", &kind, family, name, &set]).await?;
     }
     Some(contents)
+}
+
+/// The script that takes all out of a table, as [`contents`] lists it, but the sets that packets write into and that
+/// `script` declares again.
+pub(super) fn emptied(table: &str, contents: &str, script: &str) -> String {
+    let lasting = lasting_sets(contents);
+    let (mut sets, mut chains) = (BTreeSet::new(), BTreeSet::new());
+    for line in contents.lines() {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [kind @ ("set" | "map"), name, "{"] => drop(sets.insert((kind, name))),
+            ["chain", name, "{"] => drop(chains.insert(name)),
+            _ => {}
+        }
+    }
+    sets.retain(|(_, name)| {
+        let is_lasting = lasting.iter().any(|(_, lasting)| lasting == name);
+        is_lasting || !script.contains(&format!(" {name} {{"))
+    });
+    // A chain can go only when no rule and no element leads to it.
+    let sets = sets
+        .iter()
+        .map(|(kind, name)| format!("flush {kind} {table} {name}\ndelete {kind} {table} {name}\n"));
+    let chains = chains
+        .iter()
+        .map(|name| format!("delete chain {table} {name}\n"));
+    // Adding the table wakes it if it was made dormant.
+    let rules = format!("add table {table}\nflush table {table}\n");
+    [rules].into_iter().chain(sets).chain(chains).collect()
 }
 
 /// The sets and maps of a table whose elements are rules of ours, each with its kind, from how `nft` prints the table.
