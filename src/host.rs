@@ -5,6 +5,7 @@
 //! router continues without the failed part where that still makes sense.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -152,6 +153,11 @@ impl Host {
     /// The subnets this host is in.
     pub(crate) fn subnets(&self) -> Vec<weft_wire::Cidr> {
         self.subnets.now()
+    }
+
+    /// The host's addresses on all its links, as they were some seconds ago.
+    pub(crate) fn addresses(&self) -> BTreeSet<IpAddr> {
+        self.subnets.addresses()
     }
 
     /// This host's netlink handle.

@@ -176,6 +176,7 @@ enum WakeReason {
     Outcome(Outcome),
     Reports(Vec<Report>),
     Cluster,
+    Enforced(PeerName),
     Deadline,
     Look,
     Maintenance,
@@ -246,6 +247,7 @@ impl Node {
                 Some(outcome) = self.persisted.outcome() => WakeReason::Outcome(outcome),
                 1.. = self.reports.recv_many(&mut reports, BUDGET) => WakeReason::Reports(reports),
                 () = Kubernetes::changed(&mut self.cluster.kubernetes) => WakeReason::Cluster,
+                Some(peer) = self.policies.released() => WakeReason::Enforced(peer),
                 () = tokio::time::sleep_until(deadline.into()) => WakeReason::Deadline,
                 _ = traffic.tick() => WakeReason::Look,
                 _ = maintenance.tick() => WakeReason::Maintenance,
@@ -261,6 +263,7 @@ impl Node {
                 WakeReason::Outcome(outcome) => self.handle_outcome(outcome)?,
                 WakeReason::Reports(all) => all.into_iter().for_each(|one| self.handle_report(one)),
                 WakeReason::Cluster => self.follow_cluster(),
+                WakeReason::Enforced(peer) => self.peer.handle_enforced(peer, Instant::now()),
                 WakeReason::Deadline => {
                     self.tell_uptime();
                     self.peer.handle_timeout(Instant::now());
@@ -391,6 +394,7 @@ impl Node {
         let now = Instant::now();
         self.review_macs().await;
         self.review_shared(now);
+        self.review_policies();
         self.review_cluster(now);
         self.review_ended().await;
         self.review_restarts();

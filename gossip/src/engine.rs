@@ -5,7 +5,7 @@
 //!   agree on get it there. So a change crosses one hop per debounce.
 //! * Each neighbour gets one checksum of everything we know every [`ROUND`] ticks. If it keeps differing, `exchange.rs`
 //!   finds out what is missing.
-//! * With a new neighbour the comparison begins at once.
+//! * With a new neighbour the comparison begins at once; `catch_up.rs` reports its end.
 //!
 //! A newer run with our own name hides us from all peers. It is kept beside ours and reported, so that the node can
 //! react.
@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use weft_wire::PeerName;
 
+use crate::catch_up::CatchUp;
 use crate::counters::Counters;
 use crate::key::{Entry, PEER, Topic};
 use crate::message::{self, Delta};
@@ -49,6 +50,11 @@ pub enum Event {
     },
     /// Another peer's state has changed.
     Change(Change),
+    /// Everything that this new neighbour had when it connected has been reported.
+    CaughtUp {
+        /// The neighbour.
+        peer: PeerName,
+    },
 }
 
 /// The entries published by this peer and all others.
@@ -60,7 +66,7 @@ pub struct Gossip {
     pub(crate) neighbours: BTreeMap<PeerName, Neighbour>,
     /// Runs that have advanced since the last pass.
     fresh: BTreeMap<Run, ChangedRun>,
-    events: VecDeque<Event>,
+    pub(crate) events: VecDeque<Event>,
     pub(crate) counters: Counters,
     /// The highest generation that a run can have by now.
     pub(crate) latest: u64,
@@ -91,6 +97,8 @@ pub(crate) struct Neighbour {
     pub(crate) answers: u32,
     /// We have warned that its messages cannot be decoded.
     pub(crate) warned: bool,
+    /// None once we have what it had when it connected.
+    pub(crate) catch_up: Option<CatchUp>,
 }
 
 impl Neighbour {
@@ -221,11 +229,16 @@ impl Gossip {
         self.neighbours.retain(|peer, _| neighbours.contains(peer));
         for peer in neighbours {
             if !self.neighbours.contains_key(peer) {
-                self.neighbours.insert(*peer, Neighbour::default());
+                let neighbour = Neighbour {
+                    catch_up: Some(CatchUp::default()),
+                    ..Neighbour::default()
+                };
+                self.neighbours.insert(*peer, neighbour);
                 // One of the two begins: both learn what they lack.
                 if *peer < self.us.name {
                     self.compare(*peer);
                 }
+                self.request_digest(*peer);
             }
         }
         self.view.set_neighbours(neighbours);
@@ -302,7 +315,7 @@ impl Gossip {
         }
     }
 
-    fn look_soon(&mut self, now: Instant) {
+    pub(crate) fn look_soon(&mut self, now: Instant) {
         self.look_at.get_or_insert(now + self.debounce);
     }
 
@@ -323,6 +336,7 @@ impl Gossip {
                 self.send(peer, summary.clone());
             }
         }
+        self.retry_catching_up();
         self.store.collect(now);
         self.look(now);
     }
@@ -335,6 +349,7 @@ impl Gossip {
         self.counters.ignored += told.ignored;
         let changes = told.changes.into_iter().chain(self.find_duplicate(now));
         self.events.extend(changes.map(Event::Change));
+        self.report_caught_up();
         for run in told.back {
             let since = self.store.known(run).version;
             let fresh = self.fresh.entry(run).or_insert_with(|| ChangedRun {

@@ -70,7 +70,11 @@ impl Gossip {
         match message {
             Message::Summary(sum) => self.on_summary(from, sum, now),
             Message::BucketDigests(sums) => self.on_bucket_digests(from, &sums),
-            Message::Digest(mask, runs) => self.on_digest(from, mask, runs, now),
+            Message::Digest(mask, runs) => {
+                if !self.note_digest(from, &runs, now) {
+                    self.on_digest(from, mask, runs, now);
+                }
+            }
             Message::Pull(runs) => self.on_pull(from, runs),
             Message::Delta { more, blocks } => self.on_delta(from, more, &blocks, now),
         }
@@ -199,7 +203,7 @@ impl Gossip {
     }
 
     /// Whether updates to a run are accepted.
-    fn is_welcome(&self, run: Run) -> bool {
+    pub(crate) fn is_welcome(&self, run: Run) -> bool {
         let is_newer = match run.name == self.us.name {
             true => run.generation > self.us.generation,
             false => self.view.newest(run.name) <= Some(run),
@@ -323,7 +327,7 @@ impl Gossip {
         sum
     }
 
-    fn sums(&self) -> Vec<u64> {
+    pub(crate) fn sums(&self) -> Vec<u64> {
         let mut sums = vec![0_u64; BUCKETS as usize];
         for run in self.told() {
             if let Some(sum) = sums.get_mut(run.bucket() as usize) {

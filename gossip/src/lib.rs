@@ -18,6 +18,7 @@
 //! Start reading with [`Gossip`], then `view.rs`.
 #![forbid(unsafe_code)]
 
+mod catch_up;
 #[cfg(test)]
 mod clock;
 mod counters;

@@ -137,7 +137,18 @@ impl Netlink {
         Ok(all.map(|(_, cidr)| cidr).collect())
     }
 
-    /// The same, each with the number of its link.
+    /// The addresses of all links but this one, which need not exist.
+    ///
+    /// # Errors
+    /// If the kernel does not list them.
+    pub async fn addresses_except(&self, link: &str) -> Result<Vec<(IpAddr, u8)>, NetlinkError> {
+        let all = self.addresses_by_link().await?.into_iter();
+        let except = self.link_index(link).await.ok();
+        let others = all.filter(|(index, _)| Some(*index) != except);
+        Ok(others.map(|(_, cidr)| cidr).collect())
+    }
+
+    /// All addresses, each with the number of its link.
     pub(crate) async fn addresses_by_link(&self) -> Result<Vec<(u32, (IpAddr, u8))>, NetlinkError> {
         let all = self.host_addresses().await?.into_iter();
         let all = all.map(|has| (has.index, (has.addr, has.prefix)));

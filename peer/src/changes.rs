@@ -18,6 +18,7 @@ impl Peer {
                 }
             }
             Event::Change(change) => self.on_change(change, now),
+            Event::CaughtUp { peer } => self.on_caught_up(peer),
         }
     }
 

@@ -23,6 +23,9 @@ pub enum Effect {
     Published(PeerName, Entry),
     /// A peer withdrew this entry.
     Withdrawn(PeerName, Entry),
+    /// All that this new neighbour knew has been reported. Its connection carries no frames until the host enforces
+    /// that, and calls [`crate::Peer::handle_enforced`].
+    CaughtUp(PeerName),
     /// The peer is gone or is about to republish everything: forget what it published.
     Forget(PeerName),
     /// A new run of this peer has begun with this number: persist it.

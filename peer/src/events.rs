@@ -9,6 +9,7 @@ use weft_router::Event as RouterEvent;
 use weft_wire::PeerName;
 use weft_wire::control::RefusalReason;
 
+use crate::barrier::Barrier;
 use crate::{Effect, Peer, Trouble};
 
 /// The first byte of host-to-host messages. Allocator messages begin with their version, which is much lower.
@@ -31,12 +32,14 @@ impl Peer {
             }
             RouterEvent::Connected { peer, hello, .. } => {
                 self.links.set_port(*peer, hello.port);
+                self.barriers.insert(*peer, Barrier::default());
                 self.gossip.handle_connected(*peer);
                 self.set_neighbours(now);
                 self.ipam.handle_connected(*peer, now);
                 self.count_targets(now);
             }
             RouterEvent::Disconnected { peer, .. } => {
+                self.barriers.remove(peer);
                 self.set_neighbours(now);
                 self.ipam.handle_disconnected(*peer, now);
                 self.is_forwarding_old = true;
@@ -69,7 +72,7 @@ impl Peer {
     pub(crate) fn on_ipam(&mut self, event: IpamEvent, now: Instant) {
         match &event {
             IpamEvent::Announce { pool, digest } => return self.announce_ring(*pool, *digest, now),
-            IpamEvent::Synced { peer } => return self.router.set_synced(*peer, now),
+            IpamEvent::Synced { peer } => return self.on_equal_rings(*peer, now),
             // This may have resolved a conflict.
             IpamEvent::Persist(_) => self.is_forwarding_old = true,
             IpamEvent::Forget(pool) => self.gossip.withdraw(&Topic::Ring(pool.to_string()), now),

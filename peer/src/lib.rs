@@ -14,9 +14,10 @@
 //!
 //! Start with [`Peer::poll_effect`], then `events.rs` for router and allocator events. `changes.rs` handles gossip from
 //! other peers, `links.rs` the topology, `names.rs` and `macs.rs` the containers, and `runs.rs` the case where another
-//! peer has our name.
+//! peer has our name. `barrier.rs` decides when a connection may carry frames.
 #![forbid(unsafe_code)]
 
+mod barrier;
 mod changes;
 mod effect;
 mod events;
@@ -75,6 +76,8 @@ pub struct Peer {
     are_names_new: bool,
     macs: Macs,
     links: Links,
+    /// The connections that carry no frames yet.
+    barriers: BTreeMap<PeerName, barrier::Barrier>,
     targets: targets::TargetCount,
     runs: runs::Runs,
     is_forwarding_old: bool,
@@ -109,6 +112,7 @@ impl Peer {
             are_names_new: false,
             macs,
             links: Links::default(),
+            barriers: BTreeMap::new(),
             targets: targets::TargetCount::default(),
             is_forwarding_old: true,
             changes: 0,

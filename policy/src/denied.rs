@@ -1,4 +1,6 @@
-//! Parses the denied flows that `nft` lists.
+//! Parses the denied flows and the spoofed frames that `nft` lists.
+
+use std::net::IpAddr;
 
 use weft_api::policy::DeniedFlow;
 
@@ -8,18 +10,56 @@ pub const LIST: [&[&str]; 2] = [
     &["list", "set", "bridge", "weft_policy", "denied_ip6"],
 ];
 
+/// The `nft` arguments that list the spoofed frames, for each family.
+pub const LIST_SPOOFED: [&[&str]; 2] = [
+    &["list", "set", "bridge", "weft_policy", "spoofed_ip"],
+    &["list", "set", "bridge", "weft_policy", "spoofed_ip6"],
+];
+
+/// Frames that a container sent as another one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Spoofed {
+    /// The sender's port.
+    pub port: String,
+    /// The address that they carried; unspecified for a MAC or a neighbour advertisement.
+    pub claimed: IpAddr,
+    /// How many were dropped.
+    pub frames: u64,
+}
+
 /// Parses a listing: `10.0.0.1 . 10.0.0.2 . tcp . 80 counter packets 3 bytes 180 expires 59m58s, …`. Unrecognized
 /// elements are skipped.
 pub fn read(listed: &str) -> Vec<DeniedFlow> {
-    let rest = listed.split_once("elements = {");
-    let Some((elements, _)) = rest.and_then(|(_, rest)| rest.split_once('}')) else {
-        return Vec::new();
-    };
-    elements.split(',').filter_map(element).collect()
+    elements(listed).filter_map(flow).collect()
 }
 
-fn element(text: &str) -> Option<DeniedFlow> {
-    let mut words = text.split_whitespace().filter(|word| *word != ".");
+/// Parses a listing: `"weftpl0" . 10.0.0.2 counter packets 3 bytes 180 expires 59m58s, …`.
+pub fn read_spoofed(listed: &str) -> Vec<Spoofed> {
+    elements(listed).filter_map(spoofed).collect()
+}
+
+/// The words of each element of a listed set.
+fn elements(listed: &str) -> impl Iterator<Item = impl Iterator<Item = &str>> {
+    let rest = listed.split_once("elements = {");
+    let all = rest.and_then(|(_, rest)| rest.split_once('}'));
+    let each = all.into_iter().flat_map(|(all, _)| all.split(','));
+    each.map(|text| text.split_whitespace().filter(|word| *word != "."))
+}
+
+fn packets<'a>(words: impl Iterator<Item = &'a str>) -> Option<u64> {
+    let count = words.skip_while(|word| *word != "packets").nth(1)?;
+    count.parse().ok()
+}
+
+fn spoofed<'a>(mut words: impl Iterator<Item = &'a str>) -> Option<Spoofed> {
+    Some(Spoofed {
+        port: words.next()?.trim_matches('"').to_owned(),
+        claimed: words.next()?.parse().ok()?,
+        frames: packets(words)?,
+    })
+}
+
+fn flow<'a>(mut words: impl Iterator<Item = &'a str>) -> Option<DeniedFlow> {
     let mut next = || words.next();
     let (from, to) = (next()?.parse().ok()?, next()?.parse().ok()?);
     let (protocol, port) = (next()?, next()?.parse().ok()?);
@@ -31,13 +71,12 @@ fn element(text: &str) -> Option<DeniedFlow> {
         "132" => "sctp",
         name => name,
     };
-    let frames = words.skip_while(|word| *word != "packets").nth(1)?;
     Some(DeniedFlow {
         from,
         to,
         protocol: name.to_owned(),
         port: Some(port).filter(|port| *port > 0),
-        frames: frames.parse().ok()?,
+        frames: packets(words)?,
         denied: Vec::new(),
     })
 }

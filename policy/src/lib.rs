@@ -19,7 +19,7 @@ pub mod denied;
 mod field;
 mod id;
 mod manifest;
-mod script;
+pub mod script;
 mod selector;
 mod shared;
 

@@ -6,23 +6,28 @@
 //!
 //! ```text
 //!   TCP               only the first segment is judged: without it there is no connection
-//!   UDP, SCTP         each allowed packet is recorded for two minutes, so that only replies to it pass
+//!   UDP, SCTP         each packet is judged; a reply by the rules for the end that began its flow
 //!   ICMP              echo requests are judged; errors and answers pass
 //!   ARP, neighbours   pass; anything else that is not IP is dropped
 //! ```
 //!
-//! So an established TCP connection survives a policy change.
+//! So an established TCP connection survives a policy change, and a UDP flow does not. Who began a flow is recorded
+//! until none of its packets has passed for two minutes. `script/base.nft` has the rules that do this.
 //!
 //! The rules are split into parts that are named by a hash of their content. A part whose name is in the table already is
 //! unchanged, so only changed parts are written.
 
-use std::collections::BTreeMap;
+mod spoofing;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::hash::BuildHasher;
 use std::net::IpAddr;
 
+use weft_wire::MacAddr;
+
 use crate::compile::{Grant, Peers, Ports, Rule, Verdicts};
-use crate::manifest::{Direction, IpBlock};
+use crate::manifest::{Direction, IpBlock, Protocol};
 
 /// The parts of a table, keyed by level and name. Each has the scripts that create and delete it, and depends only on
 /// parts of lower levels.
@@ -35,58 +40,92 @@ const POLICY: u8 = 2;
 const CONTAINER: u8 = 3;
 const ELEMENT: u8 = 4;
 
+/// What the rules need to know beside the verdicts.
+#[derive(Debug, Clone, Default)]
+pub struct Host {
+    /// The host's own addresses; all traffic between them and its containers passes.
+    pub addresses: BTreeSet<IpAddr>,
+    /// The interfaces of its containers.
+    pub interfaces: Vec<Interface>,
+    /// The addresses that are registered on any host.
+    pub known_addresses: BTreeSet<IpAddr>,
+    /// The MACs that are registered on any host.
+    pub known_macs: BTreeSet<MacAddr>,
+}
+
+/// An interface of a local container.
+#[derive(Debug, Clone)]
+pub struct Interface {
+    /// The container's id.
+    pub container: String,
+    /// The host's end of it.
+    pub port: String,
+    /// Its MAC.
+    pub mac: MacAddr,
+    /// Its addresses.
+    pub addresses: Vec<IpAddr>,
+    /// Whether it exists already, and so may have open flows.
+    pub is_up: bool,
+}
+
 /// The rules for these verdicts. The base rules are included even without verdicts, so that a host that cannot load
-/// them reports it early. All traffic passes between a container and its host, whose addresses are `host`. Names are
-/// derived with `hasher`, which must be the same on every call.
-pub fn script(verdicts: &Verdicts, host: &[IpAddr], hasher: &impl BuildHasher) -> Parts {
+/// them reports it early. Names are derived with `hasher`, which must be the same on every call.
+pub fn script(verdicts: &Verdicts, host: &Host, hasher: &impl BuildHasher) -> Parts {
     let mut script = Script {
         parts: Parts::new(),
         hasher,
     };
-    script.add(BASE, "base", BASE_RULES.to_owned(), String::new());
-    for addr in host {
+    script.add(BASE, "base", base_rules(), String::new());
+    for addr in &host.addresses {
         script.element(&format!("host_{}", family(*addr)), &addr.to_string(), "");
     }
+    script.check_sources(host);
+    let up = host.interfaces.iter().filter(|interface| interface.is_up);
+    let up: BTreeSet<&str> = up.map(|interface| interface.port.as_str()).collect();
     let mut chains = BTreeMap::new();
     for isolated in &verdicts.isolated {
-        let [ingress, egress] = &isolated.allowed;
-        for (direction, allowed, back) in [
-            (Direction::Ingress, ingress, egress),
-            (Direction::Egress, egress, ingress),
-        ] {
-            // Replies need a record only where the other direction is isolated.
-            let way = Way {
-                direction,
-                notes: back.is_some(),
-            };
-            let chain = chains.entry((way, allowed));
-            let chain = chain.or_insert_with(|| {
-                let grants = allowed.as_ref().map(|grants| {
-                    let grants = grants.iter().filter_map(|at| verdicts.grants.get(*at));
-                    grants.map(|grant| script.grant(grant, way)).collect()
+        let port = format!("\"{}\"", isolated.port);
+        script.isolate(&port, up.contains(isolated.port.as_str()));
+        for (direction, allowed) in Direction::ALL.into_iter().zip(&isolated.allowed) {
+            if direction == Direction::Egress && allowed.is_some() {
+                script.element("isolated_egress", &port, "");
+            }
+            for is_reply in [false, true] {
+                let way = Way {
+                    direction,
+                    is_reply,
+                };
+                let chain = chains.entry((way, allowed));
+                let chain = chain.or_insert_with(|| match allowed {
+                    Some(allowed) => script.container(verdicts, allowed, way),
+                    None => format!("pass_{}", way.name()),
                 });
-                script.container(grants, way)
-            });
-            let port = format!("\"{}\"", isolated.port);
-            script.element(direction.label(), &port, &format!(" : goto {chain}"));
+                script.element(&way.name(), &port, &format!(" : goto {chain}"));
+            }
         }
     }
     script.parts
 }
 
-/// Traffic of a container in one direction, and whether its replies need a record.
+/// The packets of a container's flows in one direction: those from the end that began the flow, or the replies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Way {
     direction: Direction,
-    notes: bool,
+    is_reply: bool,
 }
 
 impl Way {
-    /// The statement that lets traffic pass.
-    fn pass(self) -> String {
-        match self.notes {
-            true => format!("goto pass_{}", self.direction.label()),
-            false => "accept".to_owned(),
+    /// The name of the map that leads to its chains.
+    fn name(self) -> String {
+        let reply = if self.is_reply { "_reply" } else { "" };
+        format!("{}{reply}", self.direction.label())
+    }
+
+    /// The field with the address of the container's peer.
+    const fn peer(self) -> &'static str {
+        match (self.direction, self.is_reply) {
+            (Direction::Ingress, false) | (Direction::Egress, true) => "saddr",
+            (Direction::Egress, false) | (Direction::Ingress, true) => "daddr",
         }
     }
 }
@@ -123,31 +162,38 @@ impl<H: BuildHasher> Script<'_, H> {
         name
     }
 
-    /// The chain for one direction of a container: it passes what these policy chains allow, or everything.
-    fn container(&mut self, grants: Option<Vec<String>>, way: Way) -> String {
-        let Some(grants) = grants else {
-            return self.chain(CONTAINER, "container", &[way.pass()]);
-        };
-        let known = format!("jump known_{}", way.direction.label());
-        let grants = grants.into_iter().map(|grant| format!("jump {grant}"));
-        let rules = [known].into_iter().chain(grants);
-        let rules: Vec<String> = rules.chain(["goto deny".to_owned()]).collect();
+    /// Marks a port as isolated. One that `is_up` gets a few seconds in which its open flows are picked up.
+    fn isolate(&mut self, port: &str, is_up: bool) {
+        self.element("isolated", port, "");
+        let pick_up = is_up.then(|| format!("add element {TABLE} midstream {{ {port} }}\n"));
+        let name = format!("midstream {port}");
+        self.add(ELEMENT, &name, pick_up.unwrap_or_default(), String::new());
+    }
+
+    /// Adds the chain that passes what these grants allow, and nothing else.
+    fn container(&mut self, verdicts: &Verdicts, allowed: &[usize], way: Way) -> String {
+        let grants = allowed.iter().filter_map(|at| verdicts.grants.get(*at));
+        let grants = grants.filter_map(|grant| self.grant(grant, way));
+        let mut rules: Vec<String> = grants.map(|chain| format!("jump {chain}")).collect();
+        if way.is_reply {
+            rules.push("drop".to_owned());
+        } else {
+            rules.insert(0, "jump known".to_owned());
+            rules.push("goto deny".to_owned());
+        }
         self.chain(CONTAINER, "container", &rules)
     }
 
-    fn grant(&mut self, grant: &Grant, way: Way) -> String {
-        let other = match grant.direction {
-            Direction::Ingress => "saddr",
-            Direction::Egress => "daddr",
-        };
+    /// Adds the chain of one policy; none if it passes nothing.
+    fn grant(&mut self, grant: &Grant, way: Way) -> Option<String> {
         let mut rules = Vec::new();
         for rule in &grant.rules {
-            for peers in self.peers(rule, other) {
-                let ports = ports(rule).into_iter();
-                rules.extend(ports.map(|ports| format!("{peers}{ports}{}", way.pass())));
+            for ports in ports(rule, way) {
+                let peers = self.peers(rule, way.peer()).into_iter();
+                rules.extend(peers.map(|peers| format!("{peers}{ports}goto pass_{}", way.name())));
             }
         }
-        self.chain(POLICY, "policy", &rules)
+        (!rules.is_empty()).then(|| self.chain(POLICY, "policy", &rules))
     }
 
     /// The match expressions for a rule's peers; a single empty one if it allows any peer.
@@ -190,16 +236,18 @@ fn block(block: &IpBlock, other: &str) -> String {
 }
 
 /// The match expressions for a rule's ports; a single empty one if it allows all ports.
-fn ports(rule: &Rule) -> Vec<String> {
+fn ports(rule: &Rule, way: Way) -> Vec<String> {
     let Some(ports) = &rule.ports else {
         return vec![String::new()];
     };
-    let way = |ports: &Ports| match (ports.protocol, ports.first, ports.last) {
+    let field = if way.is_reply { "sport" } else { "dport" };
+    let is_judged = |ports: &&Ports| !way.is_reply || ports.protocol != Protocol::Tcp;
+    let expression = |ports: &Ports| match (ports.protocol, ports.first, ports.last) {
         (protocol, 0, u16::MAX) => format!("meta l4proto {} ", protocol.number()),
-        (protocol, first, last) if first == last => format!("{protocol} dport {first} "),
-        (protocol, first, last) => format!("{protocol} dport {first}-{last} "),
+        (protocol, first, last) if first == last => format!("{protocol} {field} {first} "),
+        (protocol, first, last) => format!("{protocol} {field} {first}-{last} "),
     };
-    ports.iter().map(way).collect()
+    ports.iter().filter(is_judged).map(expression).collect()
 }
 
 const fn family(addr: IpAddr) -> &'static str {
@@ -212,66 +260,37 @@ pub const TABLE: &str = "bridge weft_policy";
 /// The `nft` arguments that check whether the rules are loaded, by listing a chain that is always among them.
 pub const LIST_COMMAND: &[&str] = &["list", "chain", "bridge", "weft_policy", "forward_ingress"];
 
-/// The rules that do not depend on policies. Protocols are numbers, since their names need a file that small systems lack.
-/// `weftdns*` are the resolver's links, which every container reaches. `meta skuid` matches only packets from a socket of
-/// this host; forwarded ones may carry the host's address too, after masquerading, and are filtered.
-const BASE_RULES: &str = "\
-add table bridge weft_policy
-add set bridge weft_policy egress_replies_ip { type ipv4_addr . ipv4_addr . inet_proto . inet_service . inet_service; flags dynamic,timeout; timeout 2m; size 262144; }
-add set bridge weft_policy egress_replies_ip6 { type ipv6_addr . ipv6_addr . inet_proto . inet_service . inet_service; flags dynamic,timeout; timeout 2m; size 262144; }
-add set bridge weft_policy ingress_replies_ip { type ipv4_addr . ipv4_addr . inet_proto . inet_service . inet_service; flags dynamic,timeout; timeout 2m; size 262144; }
-add set bridge weft_policy ingress_replies_ip6 { type ipv6_addr . ipv6_addr . inet_proto . inet_service . inet_service; flags dynamic,timeout; timeout 2m; size 262144; }
-add set bridge weft_policy denied_ip { type ipv4_addr . ipv4_addr . inet_proto . inet_service; flags dynamic,timeout; timeout 1h; size 1024; }
-add set bridge weft_policy denied_ip6 { type ipv6_addr . ipv6_addr . inet_proto . inet_service; flags dynamic,timeout; timeout 1h; size 1024; }
-add set bridge weft_policy host_ip { type ipv4_addr; }
-add set bridge weft_policy host_ip6 { type ipv6_addr; }
-add map bridge weft_policy ingress { type ifname : verdict; }
-add map bridge weft_policy egress { type ifname : verdict; }
-add chain bridge weft_policy forward_egress { type filter hook forward priority -201; policy accept; }
-add chain bridge weft_policy forward_ingress { type filter hook forward priority -200; policy accept; }
-add chain bridge weft_policy input_egress { type filter hook input priority -200; policy accept; }
-add chain bridge weft_policy output_ingress { type filter hook output priority -200; policy accept; }
-add chain bridge weft_policy known
-add chain bridge weft_policy known_ingress
-add chain bridge weft_policy known_egress
-add chain bridge weft_policy pass_ingress
-add chain bridge weft_policy pass_egress
-add chain bridge weft_policy deny
-add rule bridge weft_policy forward_egress oifname \"weftdns*\" accept
-add rule bridge weft_policy forward_egress iifname vmap @egress
-add rule bridge weft_policy forward_ingress iifname \"weftdns*\" accept
-add rule bridge weft_policy forward_ingress oifname vmap @ingress
-add rule bridge weft_policy input_egress ip daddr @host_ip accept
-add rule bridge weft_policy input_egress ip6 daddr @host_ip6 accept
-add rule bridge weft_policy input_egress iifname vmap @egress
-add rule bridge weft_policy output_ingress ip saddr @host_ip meta skuid >= 0 accept
-add rule bridge weft_policy output_ingress ip6 saddr @host_ip6 meta skuid >= 0 accept
-add rule bridge weft_policy output_ingress oifname vmap @ingress
-add rule bridge weft_policy known ether type arp accept
-add rule bridge weft_policy known ether type != { ip, ip6 } drop
-add rule bridge weft_policy known tcp flags & (syn | ack) != syn accept
-add rule bridge weft_policy known icmp type { echo-reply, destination-unreachable, time-exceeded, parameter-problem } accept
-add rule bridge weft_policy known icmpv6 type != echo-request accept
-add rule bridge weft_policy known ip frag-off & 0x1fff != 0 accept
-add rule bridge weft_policy known frag frag-off != 0 accept
-add rule bridge weft_policy known_ingress jump known
-add rule bridge weft_policy known_ingress ip saddr . ip daddr . meta l4proto . th sport . th dport @egress_replies_ip update @egress_replies_ip { ip saddr . ip daddr . meta l4proto . th sport . th dport } accept
-add rule bridge weft_policy known_ingress ip6 saddr . ip6 daddr . meta l4proto . th sport . th dport @egress_replies_ip6 update @egress_replies_ip6 { ip6 saddr . ip6 daddr . meta l4proto . th sport . th dport } accept
-add rule bridge weft_policy known_egress jump known
-add rule bridge weft_policy known_egress ip saddr . ip daddr . meta l4proto . th sport . th dport @ingress_replies_ip update @ingress_replies_ip { ip saddr . ip daddr . meta l4proto . th sport . th dport } accept
-add rule bridge weft_policy known_egress ip6 saddr . ip6 daddr . meta l4proto . th sport . th dport @ingress_replies_ip6 update @ingress_replies_ip6 { ip6 saddr . ip6 daddr . meta l4proto . th sport . th dport } accept
-add rule bridge weft_policy pass_ingress meta l4proto != { 1, 6, 58 } update @ingress_replies_ip { ip daddr . ip saddr . meta l4proto . th dport . th sport }
-add rule bridge weft_policy pass_ingress meta l4proto != { 1, 6, 58 } update @ingress_replies_ip6 { ip6 daddr . ip6 saddr . meta l4proto . th dport . th sport }
-add rule bridge weft_policy pass_ingress accept
-add rule bridge weft_policy pass_egress meta l4proto != { 1, 6, 58 } update @egress_replies_ip { ip daddr . ip saddr . meta l4proto . th dport . th sport }
-add rule bridge weft_policy pass_egress meta l4proto != { 1, 6, 58 } update @egress_replies_ip6 { ip6 daddr . ip6 saddr . meta l4proto . th dport . th sport }
-add rule bridge weft_policy pass_egress accept
-add rule bridge weft_policy deny meta l4proto { 6, 17, 132 } update @denied_ip { ip saddr . ip daddr . meta l4proto . th dport counter }
-add rule bridge weft_policy deny meta l4proto { 6, 17, 132 } update @denied_ip6 { ip6 saddr . ip6 daddr . meta l4proto . th dport counter }
-add rule bridge weft_policy deny icmp type echo-request update @denied_ip { ip saddr . ip daddr . meta l4proto . 0 counter }
-add rule bridge weft_policy deny icmpv6 type echo-request update @denied_ip6 { ip6 saddr . ip6 daddr . meta l4proto . 0 counter }
-add rule bridge weft_policy deny drop
-";
+/// How the names of containers' ports begin.
+pub const PORT_PREFIX: &str = "weftpl";
+/// How the names of the resolver's links begin, which every container reaches.
+pub const RESOLVER_PREFIX: &str = "weftdns";
+/// The priority that the rules give to each frame from a container, so that a later table can tell that they ran. Its
+/// low bits, by which queues choose a band, are 0.
+pub const EGRESS_STAMP: u32 = 0x7765_0000;
+/// The priority that they give to each frame to a container.
+pub const INGRESS_STAMP: u32 = 0x7766_0000;
+
+/// The rules that do not depend on policies.
+fn base_rules() -> String {
+    let template = include_str!("script/base.nft")
+        .replace("$port", PORT_PREFIX)
+        .replace("$resolver", RESOLVER_PREFIX)
+        .replace("$egress_stamp", &class(EGRESS_STAMP))
+        .replace("$ingress_stamp", &class(INGRESS_STAMP));
+    let mut rules = String::new();
+    for line in template.split_inclusive('\n') {
+        rules += &line.replace("$ip", "ip").replace("$addr", "ipv4_addr");
+        if line.contains("$ip") {
+            rules += &line.replace("$ip", "ip6").replace("$addr", "ipv6_addr");
+        }
+    }
+    rules
+}
+
+/// A priority as `nft` writes it.
+fn class(priority: u32) -> String {
+    format!("\"{:x}:{:x}\"", priority >> 16, priority & 0xffff)
+}
 
 #[cfg(test)]
 mod tests {
@@ -300,14 +319,14 @@ mod tests {
         let made = |policies: &[Policy]| {
             script(
                 &compile(policies, &containers, &BTreeMap::new()),
-                &[],
+                &Host::default(),
                 &hasher,
             )
         };
         let one = made(&[policy("1", "2")]);
         let both = made(&[policy("2", "3"), policy("1", "2")]);
         assert!(one.iter().all(|(name, part)| both.get(name) == Some(part)));
-        // A set, the policy's chain, the container's, and its two ways.
-        assert_eq!(both.len(), one.len() + 5);
+        // A set, the chains of policy and container for requests and for replies, and the port in six sets and maps.
+        assert_eq!(both.len(), one.len() + 1 + 4 + 6);
     }
 }

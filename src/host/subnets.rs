@@ -1,5 +1,7 @@
-//! The subnets this host is in, refreshed in the background so that no caller waits for the kernel.
+//! The addresses of this host and their subnets, refreshed in the background so that no caller waits for the kernel.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -13,7 +15,7 @@ use weft_wire::Cidr;
 /// Refreshes the subnets until dropped.
 #[derive(Debug)]
 pub(super) struct Subnets {
-    found: watch::Receiver<Vec<Cidr>>,
+    found: watch::Receiver<Vec<(IpAddr, u8)>>,
     _task: JoinSet<()>,
 }
 
@@ -24,8 +26,8 @@ impl Subnets {
         let look = async move {
             loop {
                 sleep(CHECK_INTERVAL).await;
-                if let Some(subnets) = list(&netlink).await {
-                    sender.send_replace(subnets);
+                if let Some(addresses) = list(&netlink).await {
+                    sender.send_replace(addresses);
                 }
             }
         };
@@ -36,15 +38,25 @@ impl Subnets {
     }
 
     pub(super) fn now(&self) -> Vec<Cidr> {
-        self.found.borrow().clone()
+        let found = self.found.borrow();
+        let subnets = found.iter().filter_map(|(ip, len)| subnet_of(*ip, *len));
+        subnets.collect()
+    }
+
+    /// The addresses at which others can reach this host.
+    pub(super) fn addresses(&self) -> BTreeSet<IpAddr> {
+        let found = self.found.borrow();
+        let addresses = found.iter().map(|(ip, _)| *ip);
+        addresses.filter(|ip| !ip.is_loopback()).collect()
     }
 }
 
-async fn list(netlink: &Netlink) -> Option<Vec<Cidr>> {
+async fn list(netlink: &Netlink) -> Option<Vec<(IpAddr, u8)>> {
     let unknown = |error: &_| debug!(%error, "the host's addresses cannot be read");
-    let all = netlink.all_addresses().await.inspect_err(unknown).ok()?;
-    let subnets = all.into_iter().filter_map(|(ip, len)| subnet_of(ip, len));
-    Some(subnets.collect())
+    let all = netlink.addresses_except(IPVS_LINK).await;
+    all.inspect_err(unknown).ok()
 }
 
+/// Where kube-proxy puts the addresses of all Services, which lead to pods and not to this host.
+const IPVS_LINK: &str = "kube-ipvs0";
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

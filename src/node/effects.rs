@@ -37,6 +37,7 @@ impl Node {
         }
         // Requests that wait for the rules have had them follow already.
         let _ = self.follow_shared();
+        self.follow_policies();
     }
 
     async fn on_effect(&mut self, effect: Effect) {
@@ -73,6 +74,7 @@ impl Node {
             Effect::Withdrawn(peer, Entry::Carrier(gateway, _)) => {
                 self.gateways.on_carrier(peer, gateway, None);
             }
+            Effect::CaughtUp(peer) => self.policies.hold(peer),
             Effect::Forget(peer) => {
                 self.forget_shared_of(peer);
                 self.forget_networks_of(peer).await;

@@ -1,24 +1,38 @@
 //! Enforces network policies at the ports of this host's containers.
 //!
-//! Rules are compiled and written outside the node's loop.
+//! Rules are compiled and written outside the node's loop. A new connection to a peer carries no frames until the
+//! policies that the peer knew are in force.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::RandomState;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use weft_api::ContainerId;
 use weft_api::policy::Source;
-use weft_net::ruleset::{Ordered, Ruleset};
+use weft_api::report::Kubernetes;
+use weft_frames::macs::bindings::BindingView;
+use weft_net::ruleset::{Ordered, Ruleset, Stamps};
+use weft_policy::script::{self, Host, Interface};
 use weft_policy::{Namespaces, Policy, PolicyId, compile};
+use weft_wire::PeerName;
 
-use super::Node;
 use super::shared::SharedObjects;
+use super::{Node, bindings};
 use crate::event::{Failure, Holding, PolicyView};
-use crate::state::State;
+use crate::state::{BindingState, State};
 
-/// How long the rules of an earlier run stay, until other peers have published the labels of their containers again.
-const OLD_RULES_LIFETIME: Duration = Duration::from_secs(3);
+/// How long a new run waits for a peer or the API server to bring it up to date. The rules of the last run stay until then.
+const STARTUP_GRACE: Duration = Duration::from_secs(3);
+
+/// By these the kernel tells that the rules are still there.
+const STAMPS: Stamps = Stamps {
+    ports: script::PORT_PREFIX,
+    exempt: script::RESOLVER_PREFIX,
+    egress: script::EGRESS_STAMP,
+    ingress: script::INGRESS_STAMP,
+};
 
 /// Policies, and the rules that they become.
 #[derive(Debug)]
@@ -33,6 +47,12 @@ pub(crate) struct Policies {
     names: RandomState,
     /// There are rules, or there may be.
     has_rules: bool,
+    /// The registered addresses and the host's own, as the rules have them.
+    registered: BindingView,
+    host_addresses: BTreeSet<IpAddr>,
+    /// The peers whose connections wait for the rules, each with the update that it waits for once that is under way.
+    held: BTreeMap<PeerName, Option<Ordered>>,
+    started: Instant,
 }
 
 impl Policies {
@@ -42,14 +62,32 @@ impl Policies {
             shared: SharedObjects::at_start(&state.policies),
             served: Vec::new(),
             namespaces: Arc::default(),
-            rules: Ruleset::start(
-                weft_policy::TABLE,
-                weft_policy::LIST_COMMAND,
-                OLD_RULES_LIFETIME,
+            rules: Ruleset::start_interlocked(
+                (weft_policy::TABLE, weft_policy::LIST_COMMAND),
+                STARTUP_GRACE,
+                STAMPS,
             ),
             names: RandomState::new(),
             has_rules: true,
+            registered: BindingView::default(),
+            host_addresses: BTreeSet::new(),
+            held: BTreeMap::new(),
+            started: Instant::now(),
         }
+    }
+
+    /// Holds a peer's connection until what is known now is in force.
+    pub(super) fn hold(&mut self, peer: PeerName) {
+        self.held.insert(peer, None);
+    }
+
+    /// Waits for a held peer whose rules are in force, or have failed. It is safe to cancel.
+    pub(super) async fn released(&mut self) -> Option<PeerName> {
+        let mut held = self.held.iter_mut();
+        let (&peer, update) = held.find_map(|(peer, update)| Some((peer, update.as_mut()?)))?;
+        update.settled().await;
+        self.held.remove(&peer);
+        Some(peer)
     }
 
     /// Why policies are not carried out on this host, if so.
@@ -145,11 +183,22 @@ impl Node {
         self.policies.has_rules = has_any;
         let policies: Vec<Arc<Policy>> = self.policies.all().cloned().collect();
         let namespaces = self.policies.namespaces.clone();
-        let (containers, host) = (self.all_containers(), self.own_addresses());
+        let (containers, mut host) = (self.all_containers(), self.policy_host());
+        let registered = self.peer.macs().bindings().view();
+        self.policies.registered = registered.clone();
+        self.policies.host_addresses = self.host.addresses();
         let names = self.policies.names.clone();
+        // The MAC table lacks contested addresses, and those of hosts that do not publish their MACs.
+        let published = containers.iter().flat_map(|c| &c.addresses);
+        host.known_addresses.extend(published);
         let make = move || {
             if policies.is_empty() {
                 return weft_policy::Parts::new();
+            }
+            let mut host = host.clone();
+            for (addr, mac) in registered.iter() {
+                host.known_addresses.insert(addr);
+                host.known_macs.insert(mac);
             }
             let policies = policies.iter().map(Arc::as_ref);
             weft_policy::script(&compile(policies, &containers, &namespaces), &host, &names)
@@ -157,11 +206,81 @@ impl Node {
         Some(self.policies.rules.order(make))
     }
 
-    /// The addresses by which containers talk to this host itself.
-    fn own_addresses(&self) -> Vec<IpAddr> {
-        let exposed = self.persisted.state.exposed_addresses();
-        let resolver = self.config.dns.iter().map(|dns| dns.address().into());
-        let gateways = self.gateways.own_addresses();
-        exposed.chain(resolver).chain(gateways).collect()
+    /// Follows what the rules rest on beside policies and containers, and starts the wait of held peers. Call after
+    /// [`Node::follow_shared`].
+    pub(super) fn follow_policies(&mut self) {
+        let policies = &self.policies;
+        if policies.has_any()
+            && !policies
+                .registered
+                .is_same(&self.peer.macs().bindings().view())
+        {
+            self.enforce();
+        }
+        if self.policies.held.values().all(Option::is_some) || self.awaits_api_server() {
+            return;
+        }
+        let Policies { held, rules, .. } = &mut self.policies;
+        for update in held.values_mut() {
+            update.get_or_insert_with(|| rules.end_grace());
+        }
+    }
+
+    /// Updates the rules if the host's addresses have changed.
+    pub(super) fn review_policies(&mut self) {
+        if self.policies.host_addresses != self.host.addresses() {
+            self.enforce();
+        }
+    }
+
+    /// Whether the policies of Kubernetes are those of the last run, and newer ones may be about to arrive.
+    fn awaits_api_server(&self) -> bool {
+        let is_behind = |cluster: Kubernetes| cluster.current.values().any(|current| !current);
+        self.policies.started.elapsed() < STARTUP_GRACE
+            && self.cluster.report().is_some_and(is_behind)
+    }
+
+    /// This host and its containers' interfaces, as the rules need them.
+    fn policy_host(&self) -> Host {
+        let interface = |binding: &BindingState| {
+            let key = bindings::key(&self.networks, binding);
+            Some(Interface {
+                container: binding.container.clone(),
+                port: binding.port.clone(),
+                mac: binding.mac.parse().ok()?,
+                addresses: binding.addresses.clone(),
+                is_up: key.is_some_and(|key| !self.making.contains_key(&key)),
+            })
+        };
+        let bindings = self.persisted.state.bindings.iter();
+        Host {
+            addresses: self.own_addresses(),
+            interfaces: bindings.filter_map(interface).collect(),
+            ..Host::default()
+        }
+    }
+
+    /// The addresses by which containers talk to this host itself. Those that weft gives it count at once.
+    fn own_addresses(&self) -> BTreeSet<IpAddr> {
+        let mut addresses = self.host.addresses();
+        addresses.extend(self.persisted.state.exposed_addresses());
+        addresses.extend(
+            self.config
+                .dns
+                .iter()
+                .map(|dns| IpAddr::from(dns.address())),
+        );
+        addresses.extend(self.gateways.own_addresses());
+        addresses
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rules_know_the_names_of_containers_ports() {
+        assert_eq!(STAMPS.ports, weft_plugin::attach::HOST_PREFIX);
     }
 }

@@ -82,6 +82,7 @@ impl World {
                     self.up(n).handle_port(key, Some(Port(1)), now);
                 }
             }
+            Effect::CaughtUp(peer) => self.up(n).handle_enforced(peer, now),
             Effect::Renewed(generation) => self.peers[n].disk.generation = generation,
             Effect::Trouble(trouble) => panic!("n{n}: {trouble}"),
             // There is no bridge to be told, and the cluster has neither networks nor other passwords.

@@ -180,6 +180,16 @@ impl BindingView {
     pub fn holder(&self, network: Network, addr: IpAddr) -> Option<Holder> {
         self.sole.get(&(network, addr)).copied()
     }
+
+    /// Every address with its holder's MAC, in no order.
+    pub fn iter(&self) -> impl Iterator<Item = (IpAddr, MacAddr)> {
+        self.sole.iter().map(|((_, addr), (_, mac))| (*addr, *mac))
+    }
+
+    /// Whether both were taken without a change in between.
+    pub fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.sole, &other.sole)
+    }
 }
 
 /// The answer to a captured frame that asks for an address, if we may speak for whoever has it:

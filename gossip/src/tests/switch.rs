@@ -38,6 +38,8 @@ pub(super) struct Peer {
 pub(super) struct Table {
     pub(super) peers: BTreeMap<PeerName, BTreeMap<Topic, Entry>>,
     pub(super) log: Vec<Change>,
+    /// The neighbours that it has caught up with, and how many entries it had been told by then.
+    pub(super) caught_up: Vec<(PeerName, usize)>,
 }
 
 pub(super) fn name(n: u16) -> PeerName {
@@ -324,7 +326,7 @@ impl Switch {
             .dice
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1);
-        let is_lost = |loss| (self.dice >> 33).is_multiple_of(loss);
+        let is_lost = |loss| (self.dice >> 33) % loss == 0;
         if self.loss > 0 && is_lost(self.loss) {
             return;
         }
@@ -348,6 +350,10 @@ impl Switch {
                         .insert((self.now + LATENCY, self.made), (of, to, bytes));
                 }
                 Event::Change(change) => peer.table.take(change),
+                Event::CaughtUp { peer: with } => {
+                    let entries = peer.table.peers.values().map(BTreeMap::len).sum();
+                    peer.table.caught_up.push((with, entries));
+                }
             }
         }
     }

@@ -1,7 +1,7 @@
 //! A connection that is up: keys both ways, heartbeats both ways, ready both ways.
 //!
 //! ```text
-//!   Connected ─▶ Key ⇄ Key ─▶ UDP heartbeat answered ─▶ rings equal ─▶ Ready ⇄ Ready ─▶ Established
+//!   Connected ─▶ Key ⇄ Key ─▶ UDP heartbeat answered ─▶ state in sync ─▶ Ready ⇄ Ready ─▶ Established
 //! ```
 //!
 //! Losing heartbeats briefly revokes `Ready`, so that frames take another route; losing them for

@@ -314,7 +314,7 @@ impl Router {
         self.finish(now);
     }
 
-    /// Our rings and this peer's are equal: as far as we are concerned frames may flow.
+    /// Our rings and this peer's are equal, and its policies are in force: as far as we are concerned frames may flow.
     pub fn set_synced(&mut self, peer: PeerName, now: Instant) {
         let Some(conn) = self.conns.peers.get(&peer).copied() else {
             return;

@@ -159,7 +159,7 @@ fn waits_for(up: &Up) -> String {
     } else if up.liveness.rtt().is_none() {
         format!("waiting for a UDP heartbeat from port {port}")
     } else if !up.synced {
-        "waiting for equal address rings".to_owned()
+        "waiting for equal address rings and policies".to_owned()
     } else if !up.we_ready {
         format!("UDP heartbeat lost: is UDP port {port} open?")
     } else if !up.they_ready {

@@ -19,7 +19,10 @@ fn frames_wait_for_the_barrier() {
     net.connect(0, "n1");
     net.run_secs(120);
     assert!(!net.established(0, 1));
-    assert_eq!(net.statuses(0)[0].info, "waiting for equal address rings");
+    assert_eq!(
+        net.statuses(0)[0].info,
+        "waiting for equal address rings and policies"
+    );
     assert_eq!(net.nodes[0].router.connected().len(), 1);
     let (a, b) = (net.nodes[0].name, net.nodes[1].name);
     net.nodes[0].router.set_synced(b, net.now);
