@@ -51,6 +51,8 @@ mod member;
 mod overload;
 #[path = "netns/ports.rs"]
 mod ports;
+#[path = "netns/probes.rs"]
+mod probes;
 #[path = "netns/services.rs"]
 mod services;
 #[path = "netns/support.rs"]

@@ -94,12 +94,20 @@ mod path;
 mod policies;
 #[path = "netns/policy_cases.rs"]
 mod policy_cases;
+#[path = "netns/policy_lapses.rs"]
+mod policy_lapses;
+#[path = "netns/policy_model/mod.rs"]
+mod policy_model;
+#[path = "netns/policy_spoofing.rs"]
+mod policy_spoofing;
 #[path = "netns/pools.rs"]
 mod pools;
 #[path = "netns/ports.rs"]
 mod ports;
 #[path = "netns/privacy.rs"]
 mod privacy;
+#[path = "netns/probes.rs"]
+mod probes;
 #[path = "netns/refusals.rs"]
 mod refusals;
 #[path = "netns/relay.rs"]

@@ -46,6 +46,8 @@ mod names;
 mod policies;
 #[path = "netns/ports.rs"]
 mod ports;
+#[path = "netns/probes.rs"]
+mod probes;
 #[path = "netns/services.rs"]
 mod services;
 #[path = "netns/support.rs"]

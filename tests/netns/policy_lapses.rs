@@ -1,0 +1,151 @@
+//! A policy holds at all times: for flows that are open already, on a host that returns, and over a firewall reload.
+
+use serde_json::{Value, json};
+
+use super::policies::apply;
+use super::support::{Helper, Lab, SOON, ensure, eventually, possible};
+
+const CLIENT: &str = "10.99.0.1";
+const SERVER: &str = "10.99.0.2";
+
+/// The client c1 on host1 and the server c2 on host2.
+fn lab(name: &str) -> Lab {
+    let lab = Lab::bare(name, 2, 1);
+    lab.ok("host1", &["weft", "launch"]);
+    lab.ok("host2", &["weft", "launch", "host1"]);
+    for (host, role, addr, target) in [
+        ("host1", "role=client", CLIENT, "netns:c1"),
+        ("host2", "role=server", SERVER, "netns:c2"),
+    ] {
+        let cidr = format!("{addr}/24");
+        lab.ok(host, &["weft", "attach", "--label", role, &cidr, target]);
+    }
+    lab.pings("c1", SERVER, SOON);
+    lab
+}
+
+/// Isolates a role in one direction, with these rules.
+fn isolate(role: &str, direction: &str, rules: &Value) -> Value {
+    let selector = json!({ "matchLabels": { "role": role } });
+    json!({ "podSelector": selector, "policyTypes": [direction], direction.to_lowercase(): rules })
+}
+
+/// Both ends of a UDP flow in which each keeps sending.
+struct Stream([Helper; 2]);
+
+impl Stream {
+    fn open(lab: &Lab) -> Self {
+        let server = lab.helper("c2", &["probe", "stream"]);
+        let mut stream = Self([server, lab.helper("c1", &["probe", "stream", SERVER])]);
+        stream.becomes(true);
+        stream
+    }
+
+    /// Whether datagrams arrive, at the server and at the client.
+    fn arrives(&mut self) -> [bool; 2] {
+        self.0.iter_mut().for_each(Helper::go_on);
+        self.0.each_ref().map(|end| end.line() != "0")
+    }
+
+    #[track_caller]
+    fn becomes(&mut self, is_open: bool) {
+        eventually(&format!("the flow is open: {is_open}"), SOON, || {
+            let arrives = self.arrives();
+            ensure(arrives == [is_open; 2], format!("{arrives:?}"))
+        });
+    }
+}
+
+#[test]
+fn a_udp_flow_in_which_both_ends_keep_sending_is_cut_both_ways() {
+    if !possible() {
+        return;
+    }
+    let udp = json!([{ "ports": [{ "protocol": "UDP", "port": 7001 }] }]);
+    for (role, direction) in [("server", "Ingress"), ("client", "Egress")] {
+        let lab = lab("policy-udp");
+        let mut stream = Stream::open(&lab);
+        // The flow is older than the first policy.
+        for (rules, is_open) in [(&json!([]), false), (&udp, true), (&json!([]), false)] {
+            apply(&lab, "host1", &isolate(role, direction, rules));
+            stream.becomes(is_open);
+        }
+    }
+}
+
+#[test]
+fn a_host_that_returns_forwards_nothing_under_its_old_policies() {
+    if !possible() {
+        return;
+    }
+    let lab = lab("policy-return");
+    let _server = lab.helper("c2", &["probe", "serve"]);
+    // It leaves with a policy that allows all, and then with none.
+    apply(&lab, "host2", &isolate("server", "Ingress", &json!([{}])));
+    for _ in 0..2 {
+        lab.pings("c1", SERVER, SOON);
+        lab.ok("host2", &["weft", "stop"]);
+        let manifest = json!({ "metadata": { "name": "p" }, "spec": isolate("server", "Ingress", &json!([])) });
+        let script = format!("echo '{manifest}' | weft policy apply -");
+        let applied = lab.exec("host1", &["sh", "-c", &script]);
+        assert!(applied.said.contains("host2"), "{applied:?}");
+        let client = lab.helper("c1", &["probe", "knock", SERVER]);
+        lab.ok("host2", &["weft", "launch", "host1"]);
+        lab.pings("c2", CLIENT, SOON);
+        is_denying(&lab);
+        assert_eq!(client.end(), [""; 0]);
+        lab.ok("host2", &["weft", "policy", "remove", "p"]);
+    }
+}
+
+/// Waits until host2 has denied a connection under its present table.
+fn is_denying(lab: &Lab) {
+    eventually("a connection is denied", SOON, || {
+        let denied = lab.ok("host2", &["weft", "policy", "denied"]);
+        ensure(denied.contains("7001/tcp"), denied)
+    });
+}
+
+#[test]
+fn a_firewall_reload_lets_no_denied_client_in() {
+    if !possible() {
+        return;
+    }
+    let lab = lab("policy-reload");
+    let _server = lab.helper("c2", &["probe", "serve"]);
+    apply(&lab, "host2", &isolate("server", "Ingress", &json!([])));
+    let client = lab.helper("c1", &["probe", "knock", SERVER]);
+    for _ in 0..3 {
+        is_denying(&lab);
+        lab.ok("host2", &["nft", "flush", "ruleset"]);
+    }
+    is_denying(&lab);
+    assert_eq!(client.end(), [""; 0]);
+    lab.pings("c2", CLIENT, SOON);
+    lab.ok("host2", &["weft", "policy", "remove", "p"]);
+    lab.pings("c1", SERVER, SOON);
+}
+
+#[test]
+fn a_container_reaches_its_own_host_at_every_address_and_no_service_there() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("policy-host", 1, 1);
+    let host = "ip addr add 198.19.0.1/24 dev eth0
+                ip link add kube-ipvs0 type bridge; ip addr add 10.96.0.1/32 dev kube-ipvs0
+                weft launch; weft expose 10.99.0.100/24; weft attach 10.99.0.1/24 netns:c1";
+    lab.ok("host1", &["sh", "-ec", host]);
+    lab.ok(
+        "c1",
+        &["sh", "-c", "ip route replace default via 10.99.0.100"],
+    );
+    lab.pings("c1", "10.96.0.1", SOON);
+    let all = json!({ "podSelector": {}, "policyTypes": ["Ingress", "Egress"] });
+    apply(&lab, "host1", &all);
+    for addr in ["10.99.0.100", "198.19.0.1"] {
+        lab.pings("c1", addr, SOON);
+        lab.ok("host1", &["weft", "policy", "test", CLIENT, addr]);
+    }
+    assert!(lab.ping("c1", "10.96.0.1").is_err());
+}

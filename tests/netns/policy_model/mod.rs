@@ -1,0 +1,275 @@
+//! Random policies, labels and changes to them, against a plain [`model`] of what they mean.
+//!
+//! ```text
+//!   c1 c2 c3 ── host1 ══ host2 ── c4 c5 c6         host3, outside the network
+//! ```
+//!
+//! Each pod tries every other pod and the outside host, directly and through an address that its host translates, as for
+//! a Kubernetes Service. The outside host tries each pod through a translated address, as for a published port.
+//!
+//! `WEFT_TEST_SEED` and `WEFT_TEST_STEPS` choose the run.
+
+mod model;
+
+use std::collections::BTreeSet;
+use std::env;
+use std::net::{IpAddr, SocketAddr};
+
+use serde_json::json;
+use weft_policy::{Container, Namespaces, Packet, Verdict, compile};
+
+use self::model::{Dice, End, Pod, Policy, allows};
+use super::probes::PORTS;
+use super::support::{Helper, Lab, SOON, ensure, eventually, possible};
+
+const PODS: usize = 6;
+/// The number of the outside host, after those of the pods.
+const OUTSIDE: usize = PODS;
+const POLICIES: usize = 3;
+
+fn setting(name: &str, default: u64) -> u64 {
+    env::var(name).map_or(default, |value| value.parse().unwrap())
+}
+
+/// An address of each family.
+type Addresses = [IpAddr; 2];
+
+fn parse(v4: &str, v6: &str) -> Addresses {
+    [v4, v6].map(|addr| addr.parse().unwrap())
+}
+
+fn host_of(pod: usize) -> usize {
+    1 + pod / 3
+}
+
+/// The addresses of a pod, or of the outside host.
+fn addresses(n: usize) -> Addresses {
+    match n {
+        OUTSIDE => on_lan(3),
+        _ => parse(&format!("10.99.0.{}", n + 1), &format!("fd99::{}", n + 1)),
+    }
+}
+
+/// The addresses that both hosts translate to those.
+fn service(n: usize) -> Addresses {
+    parse(&format!("10.96.0.{}", n + 1), &format!("fd96::{}", n + 1))
+}
+
+/// A host's addresses among the pods.
+fn exposed(host: usize) -> Addresses {
+    parse(&format!("10.99.0.10{host}"), &format!("fd99::10{host}"))
+}
+
+fn on_lan(host: usize) -> Addresses {
+    parse(&format!("198.19.0.{host}"), &format!("fd98::{host}"))
+}
+
+/// The pods and policies at one time.
+#[derive(Debug)]
+struct World {
+    pods: Vec<Pod>,
+    policies: Vec<Policy>,
+}
+
+impl World {
+    fn random(seed: u64) -> (Self, Dice) {
+        let mut dice = Dice::new(seed, (0..=OUTSIDE).flat_map(addresses).collect());
+        let world = Self {
+            pods: (0..PODS).map(|_| dice.pod()).collect(),
+            policies: (0..POLICIES).map(|_| dice.policy()).collect(),
+        };
+        (world, dice)
+    }
+
+    fn end(&self, n: usize, family: usize) -> End<'_> {
+        let (pod, addr) = (self.pods.get(n), addresses(n)[family]);
+        End { pod, addr }
+    }
+
+    /// What the prober of `from` must report.
+    fn expected(&self, from: usize) -> BTreeSet<String> {
+        let mut open = BTreeSet::new();
+        for (to, family, dialled) in targets(from) {
+            let mut client = self.end(from, family);
+            if from == OUTSIDE {
+                // The pod sees the address of its host, which masquerades.
+                client.addr = exposed(host_of(to))[family];
+            }
+            for (kind, protocol) in [("tcp", "TCP"), ("udp", "UDP"), ("lasting", "UDP")] {
+                for port in PORTS {
+                    if allows(
+                        &self.policies,
+                        client,
+                        self.end(to, family),
+                        (protocol, port),
+                    ) {
+                        open.insert(format!("{} {kind}", SocketAddr::new(dialled, port)));
+                    }
+                }
+            }
+        }
+        open
+    }
+}
+
+/// Whom `from` tries, in which family, and by which address.
+fn targets(from: usize) -> Vec<(usize, usize, IpAddr)> {
+    let mut targets = Vec::new();
+    for to in (0..=OUTSIDE).filter(|to| *to != from) {
+        for family in 0..2 {
+            targets.push((to, family, service(to)[family]));
+            if from != OUTSIDE {
+                targets.push((to, family, addresses(to)[family]));
+            }
+        }
+    }
+    targets
+}
+
+#[test]
+fn the_compiler_gives_the_verdicts_of_the_model() {
+    let first = setting("WEFT_TEST_SEED", 1);
+    for seed in first..first + 1000 {
+        let (world, _) = World::random(seed);
+        let manifests = world.policies.iter().map(|policy| policy.manifest("p"));
+        let policies: Vec<_> = manifests
+            .map(|manifest| weft_policy::Policy::new(manifest).unwrap())
+            .collect();
+        let container = |(n, pod): (usize, &Pod)| Container {
+            labels: Some(pod.labels()),
+            addresses: addresses(n).into(),
+            port: Some(format!("port{n}")),
+        };
+        let containers: Vec<_> = world.pods.iter().enumerate().map(container).collect();
+        let verdicts = compile(&policies, &containers, &Namespaces::new());
+        let pairs = (0..=OUTSIDE).flat_map(|from| (0..=OUTSIDE).map(move |to| (from, to)));
+        for ((from, to), family) in pairs.flat_map(|pair| [(pair, 0), (pair, 1)]) {
+            let (from, to) = (world.end(from, family), world.end(to, family));
+            for (protocol, port) in PORTS.iter().flat_map(|&p| [("TCP", p), ("UDP", p)]) {
+                let packet = Packet {
+                    from: from.addr,
+                    to: to.addr,
+                    port: Some((protocol.to_lowercase().parse().unwrap(), port)),
+                };
+                assert_eq!(
+                    verdicts.judge(&packet) == Verdict::Allowed,
+                    allows(&world.policies, from, to, (protocol, port)),
+                    "seed {seed}: {packet:?} in {world:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn the_kernel_gives_the_verdicts_of_the_model() {
+    if !possible() {
+        return;
+    }
+    let seed = setting("WEFT_TEST_SEED", 1);
+    let (mut world, mut dice) = World::random(seed);
+    let lab = lab(&world.pods);
+    let place = |n| match n {
+        OUTSIDE => "host3".to_owned(),
+        _ => format!("c{}", n + 1),
+    };
+    let serve = |n| lab.helper(&place(n), &["probe", "serve"]);
+    let _servers: Vec<Helper> = (0..=OUTSIDE).map(serve).collect();
+    let follow = |n| {
+        let targets = targets(n).into_iter().map(|(_, _, addr)| addr.to_string());
+        let targets = targets.collect::<Vec<_>>().join(" ");
+        lab.helper(&place(n), &["probe", "follow", &targets])
+    };
+    let mut probers: Vec<Helper> = (0..=OUTSIDE).map(follow).collect();
+
+    let first = std::mem::take(&mut world.policies);
+    agree(&world, &mut probers, "without policies");
+    world.policies = first;
+    for step in 0..setting("WEFT_TEST_STEPS", 12) {
+        let host = format!("host{}", 1 + dice.below(2));
+        // A policy stays in its namespace, so that it replaces the one of its name.
+        let changed = dice.below(POLICIES);
+        let namespace = world.policies[changed].namespace;
+        world.policies[changed] = dice.policy();
+        world.policies[changed].namespace = namespace;
+        let policies = world.policies.iter().enumerate();
+        let items: Vec<_> = policies
+            .map(|(n, p)| p.manifest(&format!("p{n}")))
+            .collect();
+        let list = json!({ "apiVersion": "v1", "kind": "List", "items": items });
+        sh(&lab, &host, &format!("echo '{list}' | weft policy apply -"));
+        let changed = dice.below(PODS);
+        world.pods[changed] = dice.pod();
+        attach(&lab, changed, &world.pods[changed]);
+        agree(&world, &mut probers, &format!("seed {seed}, step {step}"));
+    }
+}
+
+/// Waits until every prober reports what the model says.
+fn agree(world: &World, probers: &mut [Helper], when: &str) {
+    eventually(when, SOON * 2, || {
+        probers.iter_mut().for_each(Helper::go_on);
+        let mut wrong = Vec::new();
+        for (from, prober) in probers.iter().enumerate() {
+            let open: BTreeSet<String> = prober.lines_until("done").into_iter().collect();
+            let expected = world.expected(from);
+            wrong.extend(
+                open.difference(&expected)
+                    .map(|to| format!("{from} reaches {to}")),
+            );
+            wrong.extend(
+                expected
+                    .difference(&open)
+                    .map(|to| format!("{from} misses {to}")),
+            );
+        }
+        ensure(wrong.is_empty(), format!("{wrong:?} in {world:?}"))
+    });
+}
+
+fn sh(lab: &Lab, place: &str, script: &str) {
+    lab.ok(place, &["sh", "-ec", script]);
+}
+
+fn attach(lab: &Lab, n: usize, pod: &Pod) {
+    let labels = pod.labels().into_iter();
+    let labels: Vec<_> = labels.map(|(k, v)| format!("--label {k}={v}")).collect();
+    let (labels, [v4, v6]) = (labels.join(" "), addresses(n));
+    let attach = format!("weft attach {labels} {v4}/24 {v6}/64 netns:c{}", n + 1);
+    sh(lab, &format!("host{}", host_of(n)), &attach);
+}
+
+/// Two hosts that route and translate for their pods, as nodes of Kubernetes do, and one outside.
+fn lab(pods: &[Pod]) -> Lab {
+    let lab = Lab::bare("policy-model", 3, 3);
+    for host in 1..=3 {
+        let [v4, v6] = on_lan(host);
+        let join = format!("ip addr add {v4}/24 dev eth0; ip addr add {v6}/64 dev eth0 nodad");
+        sh(&lab, &format!("host{host}"), &join);
+    }
+    let translate = |n| {
+        let ([from4, from6], [to4, to6]) = (service(n), addresses(n));
+        format!("ip daddr {from4} dnat ip to {to4}; ip6 daddr {from6} dnat ip6 to {to6};")
+    };
+    let rules: String = (0..=OUTSIDE).map(translate).collect();
+    for (host, peer) in [(1, ""), (2, "host1")] {
+        let [v4, v6] = exposed(host);
+        let script = format!(
+            "weft launch {peer}; weft expose {v4}/24 {v6}/64
+             sysctl -w net.ipv6.conf.all.forwarding=1 net.bridge.bridge-nf-call-iptables=1 net.bridge.bridge-nf-call-ip6tables=1
+             nft 'table inet services {{ chain translate {{ type nat hook prerouting priority -100; {rules} }}; }}'"
+        );
+        sh(&lab, &format!("host{host}"), &script);
+    }
+    for (n, pod) in pods.iter().enumerate() {
+        attach(&lab, n, pod);
+        let ([v4, v6], [service4, service6]) = (exposed(host_of(n)), service(n));
+        let routes =
+            format!("ip route replace default via {v4}; ip route replace default via {v6}");
+        sh(&lab, &format!("c{}", n + 1), &routes);
+        let [v4, v6] = on_lan(host_of(n));
+        let routes = format!("ip route add {service4} via {v4}; ip route add {service6} via {v6}");
+        sh(&lab, "host3", &routes);
+    }
+    lab
+}
