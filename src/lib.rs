@@ -51,4 +51,5 @@ pub mod state;
 mod status_page;
 mod streams;
 mod survey;
+mod survivors;
 mod vxlan;

@@ -39,10 +39,10 @@ use crate::node::{Names, Node, Parts, Persisted, registered};
 use crate::program::{ReadAgain, start_over};
 use crate::run::unix_seconds;
 use crate::runtime_files::RuntimeFiles;
-use crate::state::{Launched, Links, PoolState, State, StateError, Store, Writer};
+use crate::state::{Launched, Links, PoolState, RuntimeCopy, State, StateError, Store, Writer};
 use crate::status_page::flows::RecentFlows;
 use crate::vxlan::HostVxlan;
-use crate::{http, log, plugin, proxy, run, status_page, streams};
+use crate::{http, log, plugin, proxy, run, status_page, streams, survivors};
 use weft_dataplane::{DataPlane, Forwarding};
 
 /// Inputs that may wait for the node; a sender waits when there are more.
@@ -114,6 +114,10 @@ async fn start(
     };
     let config = Config::new(args, socket, run)?;
     let targets = targets(&config, &found.state);
+    let runtime_copy = RuntimeCopy::new(socket, config.name);
+    let last_run = runtime_copy.load(&found.state);
+    survivors::recover(&config, &mut found.state, last_run.as_ref(), found.is_new).await?;
+    found.store.runtime_copy = Some(runtime_copy);
     found.state.generation = generation;
     found.state.stopped_cleanly = false;
     found.state.targets = targets.iter().map(ToString::to_string).collect();
@@ -155,7 +159,6 @@ async fn start(
     let (table, names) = names(&config, &found.state)?;
     let ports = host.ports().await;
     let macs = registered(&config, &networks, &mut found.state, ports.as_ref());
-    let is_new = found.is_new;
     let persisted = found.into_persisted(unsaved)?;
     let settings = settings(&config, generation, &networks);
     let mut peer = Peer::new(settings, (router, ipam), table, Macs::new(macs, now), now)?;
@@ -195,7 +198,7 @@ async fn start(
     let kubernetes = config.kubernetes.clone();
     let kubernetes = kubernetes.map(|config| Kubernetes::start(config, inputs_in.clone()));
     let kubernetes = kubernetes.transpose()?;
-    let mut node = Node::new(Parts {
+    let node = Node::new(Parts {
         config,
         persisted,
         peer,
@@ -210,10 +213,7 @@ async fn start(
         inputs,
         reports,
     });
-    match is_new {
-        true => node.adopt_survivors().await,
-        false => node.move_to_bridges().await,
-    }
+    node.move_to_bridges().await;
     Ok((node, files))
 }
 

@@ -18,6 +18,8 @@ mod editor;
 mod launched;
 pub(crate) mod private_file;
 mod readable;
+pub(crate) mod recovery;
+mod runtime_copy;
 mod store;
 mod writer;
 
@@ -40,6 +42,7 @@ use zeroize::Zeroizing;
 use crate::machine_identity::Machine;
 pub(crate) use launched::Launched;
 use readable::{Misfit, Pool};
+pub(crate) use runtime_copy::RuntimeCopy;
 pub(crate) use store::{StateError, Store, make as make_directory};
 pub(crate) use writer::{Changes, Outcome, Writer};
 
@@ -156,6 +159,14 @@ pub(crate) struct Links {
     pub bridge: String,
     /// The router's port on it.
     pub tap: String,
+}
+
+impl Links {
+    /// Those of a network other than the default one, whose bridge has this name.
+    pub(crate) fn of_bridge(bridge: String) -> Self {
+        let tap = format!("{bridge}t");
+        Self { bridge, tap }
+    }
 }
 
 /// What the user of a network said.

@@ -1,7 +1,7 @@
 //! Parsers for flag values: addresses, interface names, and the initial division of the address range.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
@@ -67,6 +67,11 @@ pub(crate) fn peer_name(text: &str) -> Result<PeerName, ParsePeerNameError> {
     let with_colons = text.replace('-', ":");
     text.parse()
         .or_else(|why| with_colons.parse().map_err(|_: ParsePeerNameError| why))
+}
+
+/// Where the router with this control socket keeps its copy of the running containers' state.
+pub fn runtime_copy_beside(socket: &Path) -> PathBuf {
+    socket.with_extension("containers")
 }
 
 /// Reads the path of a socket, which may be written as in DOCKER_HOST.

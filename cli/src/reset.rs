@@ -33,6 +33,7 @@ use weft_plugin::setup::{DAEMON_JSON, users_of_runtime};
 
 use crate::args::ResetArgs;
 use crate::docker::{DOCKER_SOCKET, still_used, way_back, way_to_docker};
+use crate::flag_parsers::runtime_copy_beside;
 use crate::stopping::wait_until_stopped;
 use docker::end_plugin;
 
@@ -62,6 +63,8 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
         }
         remove_state(&args.state_dir)?;
     }
+    // It tells of containers that are off the network now, and nothing reads it without them.
+    let _ = fs::remove_file(runtime_copy_beside(client.socket()));
     drop(lock);
     let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
     let users = users_of_runtime(Path::new(DAEMON_JSON), &daemon).await;

@@ -9,7 +9,7 @@
 //!   remote MACs.
 //! * [`tap`], [`taps`], [`udp`]: where frames come from and go to; synchronous, for plain threads.
 //! * [`vxlan`]: kernel-to-kernel forwarding and its firewall; [`packet`]: packet sockets.
-//! * [`attach`]: a container's interface; [`ports`]: which containers' ports exist.
+//! * [`attach`]: a container's interface; [`ports`]: which containers' ports exist; [`survey`]: what is behind them.
 //! * [`resolver_address`]: where containers send DNS queries.
 //! * [`netns`]: doing things in another network namespace.
 //! * [`bridge_link`]: another bridge of the host on the same Ethernet.
@@ -62,6 +62,7 @@ pub mod process;
 pub mod resolver_address;
 pub mod ruleset;
 pub mod sandbox;
+pub mod survey;
 pub mod tap;
 pub mod taps;
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //!
 //! Their interfaces are already ports of weft's bridge; they only need registering with the router.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -10,8 +11,8 @@ use weft_api::Client;
 use weft_net::attach::inspect;
 
 use crate::attach::{AttachError, AttachOptions, IFNAME, addresses_of, attach_found};
-use crate::docker::{Docker, DockerError};
-use crate::network::adopt_endpoint;
+use crate::docker::{Docker, DockerError, ENDPOINT_PREFIX};
+use crate::network::{adopt_endpoint, host_end};
 use crate::{AddressSpec, Container, Target};
 
 /// How long a container's own address may take.
@@ -55,6 +56,21 @@ pub async fn adopt(router: &Client, docker: &Docker) -> Result<Adopted, DockerEr
         adopted.note(endpoint.container, done);
     }
     Ok(adopted)
+}
+
+/// The ids by which the router knows the endpoints of running containers, by the host's ends that they would have.
+///
+/// # Errors
+/// Docker does not answer.
+pub async fn endpoints_by_port() -> Result<BTreeMap<String, String>, DockerError> {
+    let endpoints = Docker::open().await?.running_endpoints().await?;
+    let named = endpoints.iter().filter_map(|endpoint| {
+        Some((
+            host_end(&endpoint.id)?,
+            format!("{ENDPOINT_PREFIX}{}", endpoint.id),
+        ))
+    });
+    Ok(named.collect())
 }
 
 /// Whether the container has an interface of the network's, and is ours now.

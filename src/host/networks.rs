@@ -151,9 +151,7 @@ impl Host {
 
 fn links(prefix: &str, number: Network) -> Links {
     let [a, b, c] = number.to_bytes();
-    let bridge = format!("{prefix}-{a:02x}{b:02x}{c:02x}");
-    let tap = format!("{bridge}t");
-    Links { bridge, tap }
+    Links::of_bridge(format!("{prefix}-{a:02x}{b:02x}{c:02x}"))
 }
 
 /// The beginning of the default bridge's name.

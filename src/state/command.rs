@@ -7,9 +7,10 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use tokio::time::timeout;
 use weft_api::Client;
-use weft_cli::flag_parsers::DEFAULT_STATE_DIR;
+use weft_cli::flag_parsers::{DEFAULT_STATE_DIR, runtime_copy_beside};
 use weft_cli::{GlobalArgs, Output};
 use weft_net::executor::block_on;
+use weft_net::files::remove_if_present;
 
 use super::editable_text::{self, LeaveOut, Nicknames};
 use super::store::{look, parse};
@@ -70,12 +71,12 @@ pub fn run(global: &GlobalArgs, args: &StateArgs) -> anyhow::Result<()> {
             };
             output.text(&editable_text::write(&state, &nicknames, leave_out)?)?;
         }
-        StateCommand::Edit => edit(dir, &mut output)?,
+        StateCommand::Edit => edit(dir, &global.socket, &mut output)?,
     }
     Ok(())
 }
 
-fn edit(dir: &Path, output: &mut Output) -> anyhow::Result<()> {
+fn edit(dir: &Path, socket: &Path, output: &mut Output) -> anyhow::Result<()> {
     // Held to the end, so that no router starts with what is about to be replaced.
     let store = match block_on(Store::open_when_free(dir))? {
         Err(StateError::Locked(_)) => bail!(
@@ -96,6 +97,16 @@ fn edit(dir: &Path, output: &mut Output) -> anyhow::Result<()> {
     };
     let kept = store.keep_copy(unix_seconds())?;
     store.save(&state)?;
+    let is_overruled = |before: &State| {
+        before.policies != state.policies
+            || before.operator_labels != state.operator_labels
+            || before.engine_labels != state.engine_labels
+    };
+    // The next start would take these from the last run's copy, and so undo the edit.
+    if before.as_ref().is_some_and(is_overruled) {
+        let copy = runtime_copy_beside(socket);
+        remove_if_present(&copy).with_context(|| format!("cannot delete {}", copy.display()))?;
+    }
     output.note(&format!(
         "the state is written, and `weft launch` starts with it; the file as it was is {}",
         kept.display()

@@ -20,7 +20,7 @@ use weft_net::busy_resources::retry_while_busy;
 use weft_net::files::try_lock;
 
 use super::private_file::{self, within};
-use super::{FORMAT, State};
+use super::{FORMAT, RuntimeCopy, State};
 
 const FILE: &str = "state.json";
 /// The temporary file; there are no other writers, so one name is enough.
@@ -87,6 +87,8 @@ pub(crate) struct Store {
     path: PathBuf,
     dir: File,
     lock: File,
+    /// What is written along with the state, if a router holds the directory.
+    pub(crate) runtime_copy: Option<RuntimeCopy>,
 }
 
 /// Creates a root-only directory. An existing one keeps its permissions; each file in it is root-only anyway.
@@ -129,6 +131,7 @@ impl Store {
                 path: path.to_owned(),
                 dir,
                 lock,
+                runtime_copy: None,
             }),
             false => Err(StateError::Locked(path.to_owned())),
         }
@@ -175,6 +178,9 @@ impl Store {
     /// # Errors
     /// [`StateError::Io`]; the old state is still there then.
     pub(crate) fn save(&self, state: &State) -> Result<(), StateError> {
+        if let Some(copy) = &self.runtime_copy {
+            copy.save(state);
+        }
         let written = serde_json::to_vec_pretty(state).map_err(io::Error::from);
         let written = written.and_then(|mut text| {
             text.push(b'\n');

@@ -149,8 +149,9 @@ impl Keeper {
             Place::Gone => match Store::open(self.store.path()) {
                 Ok(fresh) if fresh.has_state() => self.tell_covered(),
                 Err(StateError::Locked(_)) => self.tell_covered(),
-                Ok(fresh) => {
+                Ok(mut fresh) => {
                     warn!(path = %fresh.path().display(), "the state directory was deleted or moved: it is created again");
+                    fresh.runtime_copy = self.store.runtime_copy.take();
                     self.store = fresh;
                 }
                 Err(error) => {

@@ -103,3 +103,66 @@ fn a_damaged_state_file_is_mended_as_the_message_says() {
     lab.ok("host1", &["weft", "launch"]);
     assert!(lab.ok("host1", &["weft", "ps"]).contains("netns/c1"));
 }
+
+#[test]
+fn running_containers_are_known_whatever_state_the_router_starts_from() {
+    if !possible() {
+        return;
+    }
+    let ranges = ["--ipalloc-range", "10.32.0.0/24,fd57:1::/64"];
+    let lab = Lab::up("restored", 1, 3, &ranges);
+    let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
+    let policy = r#"{"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "db"},
+        "spec": {"podSelector": {"matchLabels": {"role": "db"}}}}"#;
+    // In the backup, c2's address is c3's, and neither the policy nor the network exists.
+    sh(&format!(
+        "weft detach netns:c2; weft detach netns:c3; weft attach 10.32.0.77/24 netns:c3
+        cp {STATE} /var/lib/old.json; weft detach netns:c3; ip netns add more
+        weft attach --name db.weft.local --label role=db 10.32.0.77/24 fd57:1::77/64 netns:c2
+        weft attach --network blue net:10.50.0.0/16 netns:c3; weft expose
+        echo '{policy}' > /run/db.json; weft policy apply /run/db.json"
+    ));
+    let known = || {
+        let report = lab.report("host1");
+        let held = report
+            .holders()
+            .map(|h| format!("{} {}", h.container, h.cidr));
+        let mut known: Vec<String> = held.collect();
+        known.extend(
+            report
+                .networks
+                .iter()
+                .map(|n| format!("{} {:?} {:?}", n.key, n.bridge, n.users)),
+        );
+        known.sort();
+        known
+    };
+    let before = known();
+    let verdict = || {
+        let outcome = lab.exec(
+            "host1",
+            &["weft", "policy", "test", "10.32.0.200", "10.32.0.77:80"],
+        );
+        outcome.printed + &outcome.said
+    };
+    let restart = |change: &str| {
+        sh(&format!(
+            "weft stop; {change}; weft launch {}",
+            ranges.join(" ")
+        ));
+        assert_eq!(known(), before, "{change}");
+        for taken in ["10.32.0.77/24", "fd57:1::77/64"] {
+            let refused = lab.exec("host1", &["weft", "attach", taken, "netns:more"]);
+            assert!(refused.failure(1).contains("has it"), "{change}: {taken}");
+        }
+        assert!(verdict().contains("denied"), "{change}: {}", verdict());
+    };
+    for change in [
+        format!("cp /var/lib/old.json {STATE}"),
+        format!("rm {STATE}"),
+    ] {
+        restart(&change);
+        assert_eq!(sh("weft dns-lookup db").lines().next(), Some("10.32.0.77"));
+        assert!(lab.report("host1").unlabelled.is_empty());
+    }
+}

@@ -106,6 +106,25 @@ pub(crate) async fn restore(ns: &NetNs, place: &Place) -> Result<Option<Restored
     .await?
 }
 
+/// The record at a link of a namespace and true, or else what the link has and false. The record comes first, as a
+/// container may have added a floating address.
+pub(crate) async fn look_inside(ns: &NetNs, index: u32) -> Option<(Record, bool)> {
+    let look = with_netlink(ns, async move |_, there| {
+        let links = there.all_links().await.ok()?;
+        let link = links.iter().find(|link| link.header.index == index)?;
+        if let Some(record) = Record::read(link) {
+            return Some((record, true));
+        }
+        let present = Record {
+            mac: mac_of(link)?,
+            addresses: there.list_addresses(name_of(link)).await.ok()?,
+            ..Record::default()
+        };
+        Some((present, false))
+    });
+    look.await.ok()?
+}
+
 /// Removes a weft interface whose other end is no longer on this host. Returns whether the name is now free in the
 /// container.
 ///

@@ -1,0 +1,122 @@
+//! A copy of what the state says about this host's containers, beside the control socket.
+//!
+//! There it lasts as long as the containers do, until the host restarts, and no backup replaces it. So the next router
+//! knows them whole, with their labels, whatever became of the state file. It holds no secret.
+//!
+//! Invariant: it is written before the state file, so it is never the older of the two; or else it is deleted.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use tracing::{debug, warn};
+use weft_cli::flag_parsers::runtime_copy_beside;
+use weft_wire::PeerName;
+
+use super::{State, private_file};
+
+/// Where the copy is, and which peer writes it.
+#[derive(Debug, Clone)]
+pub(crate) struct RuntimeCopy {
+    path: PathBuf,
+    peer: PeerName,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Contents {
+    peer: PeerName,
+    state: State,
+}
+
+impl RuntimeCopy {
+    /// That of the router with this control socket and name.
+    pub(crate) fn new(socket: &Path, peer: PeerName) -> Self {
+        let path = runtime_copy_beside(socket);
+        Self { path, peer }
+    }
+
+    /// The copy, unless there is none or a release that writes none has run with `state` since.
+    pub(crate) fn load(&self, state: &State) -> Option<State> {
+        let contents = match self.read() {
+            Ok(contents) => contents,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+            Err(error) => {
+                warn!(path = %self.path.display(), %error, "the last run's list of containers is not used");
+                return None;
+            }
+        };
+        let is_stale = contents.peer == self.peer && contents.state.generation < state.generation;
+        (!is_stale).then_some(contents.state)
+    }
+
+    fn read(&self) -> io::Result<Contents> {
+        let file = File::open(&self.path)?;
+        // The control socket may be in a directory such as /tmp.
+        if file.metadata()?.uid() != fs::metadata("/proc/self")?.uid() {
+            return Err(io::Error::other("another user put it there"));
+        }
+        Ok(serde_json::from_reader(io::BufReader::new(file))?)
+    }
+
+    /// Replaces the copy. The router works without one, so a failure is only logged.
+    pub(super) fn save(&self, state: &State) {
+        if let Err(error) = self.write(state) {
+            debug!(path = %self.path.display(), %error, "cannot write the list of containers");
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+
+    fn write(&self, state: &State) -> io::Result<()> {
+        let state = State {
+            format: state.format,
+            generation: state.generation,
+            pools: state.pools.clone(),
+            names: state.names.clone(),
+            exposed: state.exposed.clone(),
+            bindings: state.bindings.clone(),
+            networks: state.networks.clone(),
+            policies: state.policies.clone(),
+            operator_labels: state.operator_labels.clone(),
+            engine_labels: state.engine_labels.clone(),
+            attachments: state.attachments.clone(),
+            ..State::default()
+        };
+        let path = std::path::absolute(&self.path)?;
+        let dir = path.parent().unwrap_or(&path);
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
+        let peer = self.peer;
+        private_file::save(
+            dir,
+            &format!(".{name}.new"),
+            &name,
+            &Contents { peer, state },
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copy_has_no_secret_and_yields_to_a_later_run_of_the_same_peer() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let of =
+            |peer: &str| RuntimeCopy::new(&dir.path().join("weft.sock"), peer.parse().unwrap());
+        let (own, other) = (of("02:00:00:00:00:01"), of("02:00:00:00:00:02"));
+        let run = |generation| State {
+            generation,
+            secret: "5ec7e7".to_owned(),
+            ..State::default()
+        };
+        own.save(&run(7));
+        assert_eq!(own.load(&run(7)).unwrap().secret, "");
+        assert!(own.load(&run(6)).is_some() && other.load(&run(8)).is_some());
+        assert_eq!(own.load(&run(8)), None);
+        fs::write(&own.path, "{").unwrap();
+        assert_eq!(own.load(&run(7)), None);
+    }
+}
