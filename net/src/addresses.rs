@@ -52,7 +52,10 @@ impl Netlink {
         lifetime: Duration,
     ) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
-        self.keep_secondary_addresses(name).await?;
+        // An address that is a subnet of its own has no secondaries, and its link may be the host's uplink.
+        if addr.is_ipv4() && prefix < 32 {
+            self.keep_secondary_addresses(name).await?;
+        }
         let mut times = CacheInfo::default();
         times.ifa_valid = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
         let times = AddressAttribute::CacheInfo(times);
