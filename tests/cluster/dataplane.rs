@@ -157,9 +157,10 @@ impl World {
 
     /// A datagram came in.
     pub(crate) fn receive(&mut self, n: usize, from: SocketAddr, mut bytes: Vec<u8>) {
-        if self.peers[n].up.is_some()
-            && let Err(reason) = self.open(n, from, &mut bytes)
-        {
+        if self.peers[n].up.is_none() {
+            return;
+        }
+        if let Err(reason) = self.open(n, from, &mut bytes) {
             *self.model.drops.entry(reason.index()).or_default() += 1;
         }
     }

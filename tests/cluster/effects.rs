@@ -51,9 +51,7 @@ impl World {
     }
 
     fn crash(&mut self, n: usize, lost: &Effect) {
-        if let Effect::Ipam(event) = lost
-            && matches!(**event, IpamEvent::Persist(_))
-        {
+        if matches!(lost, Effect::Ipam(event) if matches!(**event, IpamEvent::Persist(_))) {
             self.fault("write lost");
         }
         self.fault("killed before an effect");

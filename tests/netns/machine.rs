@@ -124,9 +124,9 @@ impl Machine {
     fn next_back(&self, within: Duration) -> Option<Vec<Vec<u8>>> {
         let begin = Instant::now();
         while begin.elapsed() < within {
-            if let Some((header, frame)) = self.next(within.saturating_sub(begin.elapsed()))
-                && frame[..12] == addresses(CALLER, ECHO)
-            {
+            let next = self.next(within.saturating_sub(begin.elapsed()));
+            let is_back = |(_, frame): &(_, Vec<u8>)| frame[..12] == addresses(CALLER, ECHO);
+            if let Some((header, frame)) = next.filter(is_back) {
                 return Some(pieces(header, &frame));
             }
         }
@@ -178,9 +178,8 @@ fn read(tap: &Tap, frames: &mpsc::SyncSender<([u8; HEADER_LEN], Vec<u8>)>) -> io
     let mut buffer = vec![0; HEADER_LEN + (1 << 16)];
     loop {
         let len = tap.queue().recv(&mut buffer)?;
-        if let Some((header, frame)) = buffer[..len].split_first_chunk()
-            && frames.send((*header, frame.to_vec())).is_err()
-        {
+        let read = buffer[..len].split_first_chunk();
+        if read.is_some_and(|(header, frame)| frames.send((*header, frame.to_vec())).is_err()) {
             return Ok(());
         }
     }

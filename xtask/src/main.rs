@@ -214,7 +214,10 @@ fn msrv() -> Result<(), String> {
     let root = debian::cache("rustc-trixie")?;
     debian::unpack_whole("trixie", &["rustc"], &root)?;
     debian::take_own_libraries(&root, RUSTC)?;
-    let check = cargo("msrv", "check --workspace --all-targets --locked");
+    let check = cargo(
+        "msrv",
+        "check --workspace --all-targets --keep-going --locked",
+    );
     let check = check.args(["--target-dir", "target/msrv"]);
     check.env("RUSTC", root.join(RUSTC)).run()
 }

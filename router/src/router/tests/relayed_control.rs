@@ -79,10 +79,10 @@ fn an_attempt_that_comes_to_nothing_is_told_to_nobody_and_made_again_later() {
         for event in &node.log {
             if let Event::SendProbe { conn, .. } = event {
                 assert!(!is_attempt(*conn));
-            } else if let Event::SendHeartbeat { conn, .. } = event
-                && is_attempt(*conn)
-            {
-                *heartbeats.entry(*conn).or_insert(0) += 1;
+            } else if let Event::SendHeartbeat { conn, .. } = event {
+                if is_attempt(*conn) {
+                    *heartbeats.entry(*conn).or_insert(0) += 1;
+                }
             }
         }
         assert!(
