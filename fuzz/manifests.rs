@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use weft_gateway::{Carried, Gateway};
 use weft_gossip::Object;
+use weft_policy::script::Host;
 use weft_policy::{Container, Labels, Namespaces, Parts, Policy, compile};
 use weft_service::{Balanced, Service};
 
@@ -23,7 +24,7 @@ pub(super) fn run(data: &[u8]) {
         };
         let verdicts = compile([&policy], &[container], &Namespaces::new());
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        check(&weft_policy::script(&verdicts, &[], &hasher));
+        check(&weft_policy::script(&verdicts, &Host::default(), &hasher));
     }
     if let Some(service) = parse::<Service>(text) {
         let containers = [(&labels, &addresses[..])].into_iter();

@@ -278,7 +278,8 @@ fn base_rules() -> String {
         .replace("$egress_stamp", &class(EGRESS_STAMP))
         .replace("$ingress_stamp", &class(INGRESS_STAMP));
     let mut rules = String::new();
-    for line in template.split_inclusive('\n') {
+    let lines = template.split_inclusive('\n').map(str::trim_start);
+    for line in lines.filter(|line| !line.starts_with('#')) {
         rules += &line.replace("$ip", "ip").replace("$addr", "ipv4_addr");
         if line.contains("$ip") {
             rules += &line.replace("$ip", "ip6").replace("$addr", "ipv6_addr");
