@@ -308,8 +308,8 @@ mod tests {
 
     /// Mostly near, sometimes at the bounds, sometimes anywhere.
     fn step() -> impl Strategy<Value = i32> {
-        let window = WINDOW.cast_signed();
-        let restart = MAX_STEP.cast_signed();
+        let window = WINDOW as i32;
+        let restart = MAX_STEP as i32;
         prop_oneof![
             6 => -70..70_i32,
             3 => -2 * window..2 * window,

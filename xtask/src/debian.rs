@@ -133,7 +133,7 @@ pub(crate) fn take_own_libraries(root: &Path, program: &str) -> Result<(), Strin
 pub(crate) fn finish(command: &mut Command) -> Result<String, String> {
     let output = command
         .output()
-        .map_err(|e| format!("{}: {e}", command.get_program().display()))?;
+        .map_err(|e| format!("{}: {e}", command.get_program().to_string_lossy()))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

@@ -108,7 +108,10 @@ impl Step {
         match done {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(format!("{} failed ({status})", self.name)),
-            Err(e) => Err(format!("{}: {e}", self.command.get_program().display())),
+            Err(e) => Err(format!(
+                "{}: {e}",
+                self.command.get_program().to_string_lossy()
+            )),
         }
     }
 }

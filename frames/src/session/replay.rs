@@ -185,7 +185,7 @@ mod tests {
 
     /// Mostly near, sometimes about a window away, sometimes anywhere.
     fn step() -> impl Strategy<Value = i64> {
-        let size = ReplayWindow::SIZE.cast_signed();
+        let size = ReplayWindow::SIZE as i64;
         prop_oneof![
             6 => -70..90_i64,
             2 => -size - 70..size + 70,

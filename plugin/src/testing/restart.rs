@@ -54,21 +54,22 @@ async fn suspend_names(
     Json(told): Json<SuspendNames>,
 ) -> StatusCode {
     let mut books = books.lock().unwrap();
-    let mut gone: Vec<_> = books
-        .names
-        .extract_if(.., |name| name.container == id)
-        .collect();
+    let mut gone = take_names(&mut books.names, &id);
     gone.retain(|name| !told.of_engine.contains(&name.name));
     books.kept.names.extend(gone);
     StatusCode::NO_CONTENT
 }
 
+fn take_names(names: &mut Vec<AddName>, id: &ContainerId) -> Vec<AddName> {
+    let (taken, left) = names.drain(..).partition(|name| name.container == *id);
+    *names = left;
+    taken
+}
+
 impl Books {
     /// A container has an interface again.
     pub(super) fn resume_names(&mut self, id: &ContainerId) {
-        let names = &mut self.kept.names;
-        let back = names.extract_if(.., |name| name.container == *id);
-        self.names.extend(back);
+        self.names.extend(take_names(&mut self.kept.names, id));
     }
 
     /// Forgets what stopped containers would get back, but for these names.

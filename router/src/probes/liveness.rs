@@ -329,7 +329,8 @@ mod tests {
             let mut on_the_way: VecDeque<(Instant, Heartbeat)> = VecDeque::new();
             while liveness.poll_timeout() < end {
                 let now = liveness.poll_timeout();
-                while let Some((at, reply)) = on_the_way.pop_front_if(|(at, _)| *at <= now) {
+                let arrived = on_the_way.partition_point(|(at, _)| *at <= now);
+                for (at, reply) in on_the_way.drain(..arrived) {
                     liveness.handle(addr(1), reply, at);
                 }
                 let request = liveness.handle_timeout(now);
