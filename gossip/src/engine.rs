@@ -256,6 +256,13 @@ impl Gossip {
         }
     }
 
+    /// Reports and forwards now what would wait for the debounce.
+    pub fn flush(&mut self, now: Instant) {
+        if self.look_at.is_some() {
+            self.look(now);
+        }
+    }
+
     /// When [`Gossip::handle_timeout`] is due, and why.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let look = self.look_at.map(|at| (at, "gossip sends changes"));

@@ -22,6 +22,9 @@ const MAX_MANIFEST: usize = 5 * 1024;
 /// How many peers publish an object.
 const PUBLISHERS: usize = 3;
 
+/// The time of a revision that is in force only until another arrives, and is not published.
+const PROVISIONAL: u64 = 0;
+
 /// An object that the cluster can share.
 pub trait Object: Sized {
     /// How entries about such objects are told apart from others.
@@ -121,7 +124,7 @@ impl<T: Object> SharedSet<T> {
         let known = self.revision(id).map(|known| known.since);
         let oldest = || self.oldest_removed().filter(|_| self.is_full());
         let before = known.or_else(|| oldest().map(|(_, since)| since));
-        let since = before.map_or(now, |before| now.max(before.saturating_add(1)));
+        let since = now.max(before.unwrap_or(PROVISIONAL).saturating_add(1));
         Revision { since, manifest }
     }
 
@@ -167,6 +170,37 @@ impl<T: Object> SharedSet<T> {
         since.min_by_key(|(_, since)| *since)
     }
 
+    /// Makes all revisions provisional but those that are trusted: they stay in force, are not published, and give way
+    /// to any other.
+    pub fn distrust(&mut self, is_trusted: impl Fn(&T::Id, &Revision) -> bool) {
+        for (id, kept) in &mut self.all {
+            if !is_trusted(id, &kept.revision) {
+                kept.revision.since = PROVISIONAL;
+                kept.digest = kept.revision.digest();
+            }
+        }
+    }
+
+    /// The revisions that are not provisional.
+    pub fn confirmed(&self) -> impl Iterator<Item = (&T::Id, &Revision)> {
+        self.revisions()
+            .filter(|(_, revision)| revision.since != PROVISIONAL)
+    }
+
+    /// Whether any revision is provisional.
+    pub fn has_provisional(&self) -> bool {
+        self.confirmed().count() < self.all.len()
+    }
+
+    /// Forgets the provisional revisions; returns the objects among them.
+    pub fn drop_provisional(&mut self) -> Vec<T::Id> {
+        let objects = self.objects().filter(|(_, since)| *since == PROVISIONAL);
+        let dropped = objects.map(|(object, _)| object.id().clone()).collect();
+        self.all
+            .retain(|_, kept| kept.revision.since != PROVISIONAL);
+        dropped
+    }
+
     /// A peer publishes this revision of an object.
     pub fn published(&mut self, peer: PeerName, id: &T::Id, revision: &Revision) {
         let told = self.told.entry(peer).or_default();
@@ -192,7 +226,8 @@ impl<T: Object> SharedSet<T> {
         let lower = move || self.told.range(..own).map(|(_, told)| told);
         let is_mine = move |(id, kept): &(&T::Id, &Kept<T>)| {
             let same = |told: &&BTreeMap<T::Id, u64>| told.get(id) == Some(&kept.digest);
-            lower().filter(same).take(PUBLISHERS).count() < PUBLISHERS
+            kept.revision.since != PROVISIONAL
+                && lower().filter(same).take(PUBLISHERS).count() < PUBLISHERS
         };
         let mine = self.all.iter().filter(is_mine);
         mine.map(|(id, kept)| Entry::Shared(T::KIND, id.to_string(), kept.revision.clone()))
@@ -274,6 +309,22 @@ mod tests {
         assert!(set.remove(&id("p"), 50) && !set.remove(&id("p"), 50));
         assert!(!set.merge(&id("p"), old));
         assert_eq!(set.objects().count(), 0);
+    }
+
+    #[test]
+    fn a_provisional_revision_is_in_force_unpublished_until_any_other_replaces_it() {
+        let mut set = Settings::default();
+        for name in ["own", "changed", "foreign"] {
+            set.apply(setting(name, "b"), 100).unwrap();
+        }
+        set.distrust(|id, _| id == "own");
+        assert_eq!(set.objects().count(), 3);
+        assert_eq!(set.to_publish(peer(1)).count(), 1);
+        let manifest = Some("changed=a".into());
+        assert!(set.merge(&id("changed"), Revision { since: 1, manifest }));
+        assert_eq!(set.drop_provisional(), [id("foreign")]);
+        assert!(!set.has_provisional());
+        assert_eq!(set.to_publish(peer(1)).count(), 2);
     }
 
     #[test]

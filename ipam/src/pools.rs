@@ -11,6 +11,7 @@
 //!
 //! Invariants: no two pools here overlap. A connection is synced when all its pools are.
 
+mod forget;
 mod join;
 mod priming;
 mod removing;

@@ -10,7 +10,7 @@ use weft_wire::PeerName;
 use weft_wire::control::RefusalReason;
 
 use crate::barrier::Barrier;
-use crate::{Effect, Peer, Trouble};
+use crate::{Effect, Peer, REVOCATION, Trouble};
 
 /// The first byte of host-to-host messages. Allocator messages begin with their version, which is much lower.
 pub const HOST_MESSAGE: u8 = b'?';
@@ -18,6 +18,10 @@ pub const HOST_MESSAGE: u8 = b'?';
 impl Peer {
     pub(crate) fn on_router(&mut self, event: RouterEvent, now: Instant) {
         match &event {
+            RouterEvent::Gossip { from, .. } if self.router.is_muted(*from) => return,
+            RouterEvent::Message { body, .. } if body.starts_with(&[HOST_MESSAGE, REVOCATION]) => {
+                self.flush_gossip(now);
+            }
             RouterEvent::Gossip { from, bytes } => {
                 return self.gossip.handle_message(*from, bytes, now);
             }
@@ -31,6 +35,7 @@ impl Peer {
                 return self.ipam.set_reachable(reachable, now);
             }
             RouterEvent::Connected { peer, hello, .. } => {
+                self.router.unmute(*peer);
                 self.links.set_port(*peer, hello.port);
                 self.barriers.insert(*peer, Barrier::default());
                 self.gossip.handle_connected(*peer);
@@ -39,6 +44,7 @@ impl Peer {
                 self.count_targets(now);
             }
             RouterEvent::Disconnected { peer, .. } => {
+                self.router.unmute(*peer);
                 self.barriers.remove(peer);
                 self.set_neighbours(now);
                 self.ipam.handle_disconnected(*peer, now);
@@ -100,6 +106,9 @@ impl Peer {
     }
 
     fn on_address_message(&mut self, from: PeerName, body: &[u8], now: Instant) {
+        if self.router.is_muted(from) {
+            return;
+        }
         if let Err(error) = self.ipam.handle_message(from, body, now) {
             self.effects.push_back(Trouble::Message(from, error).into());
         }

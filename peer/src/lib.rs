@@ -24,6 +24,7 @@ mod events;
 mod links;
 mod macs;
 mod names;
+mod revocation;
 mod runs;
 mod targets;
 
@@ -40,6 +41,7 @@ pub use effect::{Effect, Trouble};
 pub use events::HOST_MESSAGE;
 pub use links::Links;
 pub use macs::{Key, Macs};
+pub use revocation::REVOCATION;
 pub use runs::Duplicate;
 
 /// Changes from other peers to process before [`Peer::poll_effect`] yields, since they come in bursts.
@@ -178,6 +180,7 @@ impl Peer {
         self.age_macs(now);
         self.drop_unconfirmed(now);
         self.end_duplicate(now);
+        self.router.dismiss_muted(now);
         self.count_targets(now);
     }
 

@@ -148,7 +148,7 @@ impl Peer {
     }
 
     /// Restarts gossip, as a router restart would, with a run newer than `above`.
-    fn renew(&mut self, above: u64, now: Instant) {
+    pub(crate) fn renew(&mut self, above: u64, now: Instant) {
         let generation = above.max(self.settings.generation).saturating_add(1);
         self.settings.generation = generation;
         match begin_gossip(&self.settings, &self.said, &self.names, &self.macs, now) {

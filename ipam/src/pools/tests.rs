@@ -252,3 +252,34 @@ fn what_a_peer_said_once_of_its_pools_stands_whatever_becomes_of_the_way_to_it()
     pools.handle_digest_gone(peer(3), around);
     assert_eq!(pools.conflicting().count(), 0);
 }
+
+#[test]
+fn a_peer_that_forgets_its_rings_keeps_its_addresses_and_requests_and_no_unused_pool() {
+    let mut pools = pools(&["10.32.0.0/12"]);
+    let [used, unused] = ["10.50.0.0/16", "10.60.0.0/16"].map(|pool| pool.parse().unwrap());
+    let container = ContainerId::new("c1");
+    for pool in [used, unused] {
+        pools.add(pool, start()).unwrap();
+    }
+    pools.allocate(RequestId(1), container.clone(), None, start());
+    pools.allocate(RequestId(2), container.clone(), Some(used), start());
+    assert_eq!(answers(&mut pools).len(), 2);
+    let held = pools.lookup(&container);
+    // With a neighbour, no new ring is made alone.
+    pools.handle_connected(peer(2), start());
+    let waiting = pools.add("10.70.0.0/16".parse().unwrap(), start()).unwrap();
+    pools.allocate(RequestId(3), container.clone(), Some(waiting), start());
+
+    pools.forget_rings(start());
+    let mut saved = BTreeMap::new();
+    while let Some(event) = pools.poll_event() {
+        if let Event::Persist(state) = event {
+            saved.insert(state.pool, (state.ring, state.allocations.len()));
+        }
+    }
+    assert_eq!(saved[&used], (None, 1));
+    assert_eq!(pools.lookup(&container), held);
+    assert!(pools.iter().all(|a| a.digest() == Digest::NONE));
+    assert!(pools.iter().all(|a| a.pool() != unused));
+    assert_eq!(pools.allocators[&waiting].pending.len(), 1);
+}

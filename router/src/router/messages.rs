@@ -94,6 +94,11 @@ impl Router {
             self.relayed_dropped += 1;
             return;
         }
+        let neighbour = self.conns.links.get(&from).and_then(|link| link.name());
+        let is_direct = Some(routed.source) == neighbour && routed.destination == self.config.name;
+        if !is_direct && neighbour.is_some_and(|peer| self.is_muted(peer)) {
+            return;
+        }
         if routed.destination == self.config.name {
             let (from, body) = (routed.source, routed.body);
             return self.events.push_back(Event::Message { from, body });

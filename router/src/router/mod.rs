@@ -89,6 +89,8 @@ pub struct Router {
     events: EventQueue,
     /// Another router with our name came first: until when we keep off the mesh, and why.
     holds_off: Option<(Instant, String)>,
+    /// Neighbours that may still listen to a revoked peer, and since when.
+    muted: BTreeMap<PeerName, Instant>,
     /// Some address led to ourselves: when it may have moved on to another host.
     ours_until: Option<Instant>,
     /// Messages, and pieces of relayed connections, that came too fast.
@@ -154,6 +156,7 @@ impl Router {
             datapaths: BTreeMap::new(),
             events: EventQueue::default(),
             holds_off: None,
+            muted: BTreeMap::new(),
             ours_until: None,
             relayed_dropped: 0,
             links_changed: false,

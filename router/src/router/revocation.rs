@@ -5,7 +5,7 @@
 //! must be derived from its handshake key.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use weft_wire::PeerName;
 use weft_wire::control::RefusalReason;
@@ -15,6 +15,10 @@ use crate::neighbours::link::Link;
 use crate::{ConnId, Target};
 
 use super::Router;
+
+/// How long a neighbour may stay muted: longer than a silent connection lasts.
+const MUTE_TIMEOUT: Duration = Duration::from_secs(30);
+const NEW_PASSWORD: &str = "the network has a new password, which this host did not receive";
 
 impl Router {
     /// Ends all connections but those with these peers, and those whose peer is not known yet. To be called before
@@ -29,10 +33,42 @@ impl Router {
         // Connections waiting to replace another one are ended first.
         ended.sort_unstable();
         for (_, conn) in ended {
-            let text = "the network has a new password, which this host did not receive";
-            self.refuse(conn, RefusalReason::WrongPassword, text, now);
+            self.refuse(conn, RefusalReason::WrongPassword, NEW_PASSWORD, now);
         }
         self.finish(now);
+    }
+
+    /// Ends the connection with a neighbour that does not have the network's password.
+    pub fn dismiss(&mut self, peer: PeerName, now: Instant) {
+        if let Some(conn) = self.conns.direct(peer) {
+            self.refuse(conn, RefusalReason::WrongPassword, NEW_PASSWORD, now);
+            self.finish(now);
+        }
+    }
+
+    /// Drops the messages that a neighbour relays, or wants relayed, since it may still listen to a revoked peer. Its
+    /// own messages for us become events as before; see [`Self::is_muted`].
+    pub fn mute(&mut self, peer: PeerName, now: Instant) {
+        self.muted.entry(peer).or_insert(now);
+    }
+
+    /// Ends [`Self::mute`]; returns whether the peer was muted.
+    pub fn unmute(&mut self, peer: PeerName) -> bool {
+        self.muted.remove(&peer).is_some()
+    }
+
+    /// Whether this peer's gossip and address messages must be ignored.
+    pub fn is_muted(&self, peer: PeerName) -> bool {
+        self.muted.contains_key(&peer)
+    }
+
+    /// Ends the connections that have been muted for too long. Call every few seconds.
+    pub fn dismiss_muted(&mut self, now: Instant) {
+        for (peer, since) in self.muted.clone() {
+            if now.saturating_duration_since(since) >= MUTE_TIMEOUT {
+                self.dismiss(peer, now);
+            }
+        }
     }
 
     /// Stops dialling these peers as targets.

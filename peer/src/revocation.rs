@@ -1,0 +1,39 @@
+//! What a peer does around a revocation, so that nothing from the revoked peer passes through it.
+
+use std::time::Instant;
+
+use weft_wire::PeerName;
+
+use crate::Peer;
+use crate::barrier::Barrier;
+
+/// The second byte of the host-to-host message that revokes peers.
+pub const REVOCATION: u8 = 2;
+
+impl Peer {
+    /// Turns all that gossip has received into effects now, so that nothing older follows them.
+    pub fn flush_gossip(&mut self, now: Instant) {
+        self.gossip.flush(now);
+        while let Some(event) = self.gossip.poll_event() {
+            self.on_gossip(event, now);
+        }
+    }
+
+    /// Listens to a muted neighbour again, and asks for what was dropped.
+    pub fn unmute(&mut self, peer: PeerName, now: Instant) {
+        if self.router.unmute(peer) {
+            self.gossip.handle_connected(peer);
+            self.set_neighbours(now);
+        }
+    }
+
+    /// Forgets the address rings and what other peers have published, and fetches both from the neighbours again.
+    /// Frames keep flowing where they do.
+    pub fn start_over(&mut self, now: Instant) {
+        for neighbour in self.router.connected() {
+            self.barriers.insert(neighbour, Barrier::default());
+        }
+        self.ipam.forget_rings(now);
+        self.renew(self.settings.generation, now);
+    }
+}
