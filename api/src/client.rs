@@ -113,6 +113,16 @@ impl Client {
         Ok(added.id)
     }
 
+    /// The same for a password that was made for this call. No other host can have it, so the router adds it even if
+    /// it may have missed a revocation.
+    pub async fn add_generated_password(&self, request: &AddPassword) -> Called<String> {
+        let body = serde_json::json!({ "password": request.password, "generated": true });
+        let added: AddedPassword = self
+            .ask(Method::POST, routes::PASSWORDS, Some(&body))
+            .await?;
+        Ok(added.id)
+    }
+
     /// Changes the log level until the router exits.
     pub async fn set_log_level(&self, level: LogLevel) -> Called<()> {
         let request = SetLogLevel { level };

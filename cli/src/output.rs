@@ -87,6 +87,11 @@ impl Output {
         }
     }
 
+    /// Whether results are printed as JSON.
+    pub(crate) fn is_json(&self) -> bool {
+        self.json
+    }
+
     /// Prints a value: as one indented JSON value if that is wanted, else as the text made of it.
     ///
     /// # Errors

@@ -27,8 +27,13 @@ impl Caller {
         }
         match what {
             PasswordCommand::Add { password_file } => {
-                let (password, made) = given_or_fresh(password_file.as_deref())?;
-                let id = self.client.add_password(&AddPassword { password }).await?;
+                let (password, made) = given_or(password_file.as_deref(), fresh_password)?;
+                let request = AddPassword { password };
+                let id = if made.is_some() {
+                    self.client.add_generated_password(&request).await?
+                } else {
+                    self.client.add_password(&request).await?
+                };
                 self.output.note(&format!(
                     "all hosts accept password {id} as well; put it where each host reads its own from, then remove the old one: weft password list"
                 ));
@@ -54,14 +59,31 @@ impl Caller {
 }
 
 /// The password from this file, or a new one. A new one is also returned as the second value, for printing.
-pub(crate) fn given_or_fresh(file: Option<&Path>) -> anyhow::Result<(String, Option<String>)> {
+pub(crate) fn given_or(
+    file: Option<&Path>,
+    fresh: fn() -> anyhow::Result<String>,
+) -> anyhow::Result<(String, Option<String>)> {
     match file {
         Some(file) => Ok((read_password(file)?.as_str().to_owned(), None)),
         None => {
-            let made = fresh_password()?;
+            let made = fresh()?;
             Ok((made.clone(), Some(made)))
         }
     }
+}
+
+/// A password of 120 bits that [`is_of_revocation`] recognises.
+pub(crate) fn fresh_revocation_password() -> anyhow::Result<String> {
+    let mut password = fresh_password()?;
+    password.replace_range(..REVOCATION_MARK.len(), REVOCATION_MARK);
+    Ok(password)
+}
+
+/// Whether `weft revoke` has made this password. A host that does not know it has missed that revocation.
+pub fn is_of_revocation(password: &str) -> bool {
+    password.len() == LENGTH
+        && password.starts_with(REVOCATION_MARK)
+        && password.bytes().all(|byte| ALPHABET.contains(&byte))
 }
 
 fn fresh_password() -> anyhow::Result<String> {
@@ -73,13 +95,30 @@ fn fresh_password() -> anyhow::Result<String> {
 
 /// 128 bits in 26 characters that are not mistaken for each other when read out.
 pub(crate) fn spelled(bits: u128) -> String {
-    let digit = |i: u32| {
+    let digit = |i: usize| {
         let five_bits = (bits >> (5 * i)) & 31;
         let index = usize::try_from(five_bits).unwrap_or_default();
         ALPHABET.get(index).copied().map(char::from)
     };
-    (0..26).rev().filter_map(digit).collect()
+    (0..LENGTH).rev().filter_map(digit).collect()
 }
 
 /// Digits and letters without i, l, o and u (Crockford's base 32, in lower case).
 const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
+/// The characters of a generated password.
+const LENGTH: usize = 26;
+/// How the password of a revocation begins; other generated ones begin with a digit.
+const REVOCATION_MARK: &str = "rv";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_password_of_a_revocation_is_taken_for_one() {
+        assert!(is_of_revocation(&fresh_revocation_password().unwrap()));
+        for other in [&spelled(u128::MAX), "rv", "rv is what my password is."] {
+            assert!(!is_of_revocation(other), "{other}");
+        }
+    }
+}

@@ -1,8 +1,12 @@
 //! `weft revoke`: bans hosts permanently.
 
+use std::io;
 use std::time::Duration;
 
+use anyhow::{Context, anyhow, bail};
 use serde::Serialize;
+use serde_json::json;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
 use weft_api::types::{Revoke, Revoked, TakenOver};
 use weft_api::{CallError, Client};
@@ -10,7 +14,7 @@ use weft_api::{CallError, Client};
 use crate::args::peers::RevokeArgs;
 use crate::caller::{Caller, Done};
 use crate::output::lines;
-use crate::passwords::given_or_fresh;
+use crate::passwords::{fresh_revocation_password, given_or, is_of_revocation};
 
 /// How long the remaining hosts may take to switch passwords, and the revoked one to become unreachable.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -30,46 +34,117 @@ struct Outcome {
 
 impl Caller {
     pub(crate) async fn revoke(&mut self, args: RevokeArgs) -> Done {
-        let (password, made) = given_or_fresh(args.password_file.as_deref())?;
+        let file = args.password_file.as_deref();
+        let (password, made) = given_or(file, fresh_revocation_password)?;
+        if made.is_none() && is_of_revocation(&password) {
+            bail!(
+                "this password is from an earlier revocation, and could reach the host that it shut out: leave --password-file out, or launch this host with it to bring it back"
+            );
+        }
         let request = Revoke {
             hosts: args.hosts,
             password,
             force: args.force,
         };
-        let revoked = self.client.revoke(&request).await?;
+        let mut interrupts = Interrupts::catch()?;
+        let revoked = match interrupts.during(self.client.revoke(&request)).await {
+            Some(Ok(revoked)) => revoked,
+            Some(Err(error)) if has_changed_nothing(&error) => return Err(error.into()),
+            unknown => {
+                self.show(&json!({ "password": made }), |_| lines(&made))?;
+                let why = unknown.and_then(Result::err);
+                let why = why.map_or_else(|| anyhow!("interrupted"), anyhow::Error::from);
+                return Err(why.context(
+                    "the hosts may have the new password all the same, so keep it: `weft password list` shows whether theirs has changed",
+                ));
+            }
+        };
+        // The hosts have it already, and this process may be killed while it waits.
+        let is_json = self.output.is_json();
+        let printed = (!is_json).then(|| self.output.text(&lines(&made)));
+        let mut outcome = Outcome {
+            id: revoked.id.clone(),
+            password: made,
+            hosts: 0,
+            addresses: 0,
+        };
+        let finishing = self.finish_revocation(&request.hosts, &revoked, &mut outcome);
+        let finished = interrupts.during(finishing).await;
+        self.output.note(
+            "put the new password where each host reads its own from, such as /etc/default/weft",
+        );
+        printed
+            .unwrap_or_else(|| self.output.json(&outcome))
+            .context("the hosts have a new password: make another one with `weft password add`")?;
+        finished.context(
+            "interrupted: the hosts are shut out, but their addresses stay theirs for a day unless you run `weft rmpeer HOST` for each",
+        )
+    }
+
+    /// Waits for the hosts that stay, and takes over the addresses of those that are `gone`.
+    async fn finish_revocation(
+        &mut self,
+        gone: &[String],
+        revoked: &Revoked,
+        outcome: &mut Outcome,
+    ) {
         let deadline = Instant::now() + TIMEOUT;
-        // The new password has to be shown, whatever becomes of the router from here on.
-        let followed = until_followed(&self.client, &revoked, deadline).await;
-        let hosts = followed.unwrap_or_default();
-        let (all, id) = (revoked.hosts, revoked.id);
-        let mut notes = vec![match hosts >= all {
-            true => format!("the {all} hosts that stay have the new password, {id}"),
-            false => format!(
+        let followed = until_followed(&self.client, revoked, deadline).await;
+        outcome.hosts = followed.unwrap_or_default();
+        let (hosts, all, id) = (outcome.hosts, revoked.hosts, &revoked.id);
+        self.output.note(&if hosts >= all {
+            format!("the {all} hosts that stay have the new password, {id}")
+        } else {
+            format!(
                 "{hosts} of {all} hosts have the new password, {id}; launch the others with it: `weft status peers` shows who is missing"
-            ),
-        }];
-        let mut addresses = 0;
-        for host in &request.hosts {
+            )
+        });
+        for host in gone {
             match take_over(&self.client, host, deadline).await {
-                Ok(taken) => addresses += taken.addresses,
-                Err(error) => notes.push(format!(
+                Ok(taken) => outcome.addresses += taken.addresses,
+                Err(error) => self.output.note(&format!(
                     "the addresses of {host} are not free yet ({error}): run `weft rmpeer {host}` later"
                 )),
             }
         }
-        notes.push(
-            "put the new password where each host reads its own from, such as /etc/default/weft"
-                .to_owned(),
-        );
-        self.explain(&notes);
-        let outcome = Outcome {
-            id,
-            password: made,
-            hosts,
-            addresses,
-        };
-        self.show(&outcome, |outcome| lines(&outcome.password))
     }
+}
+
+/// The signals that would end the command before it has printed the password.
+struct Interrupts {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl Interrupts {
+    fn catch() -> io::Result<Self> {
+        // With a handler registered, the command outlives its terminal.
+        drop(signal(SignalKind::hangup())?);
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
+    }
+
+    /// The result of some work, unless a signal comes first.
+    async fn during<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            done = work => Some(done),
+            _ = self.interrupt.recv() => None,
+            _ = self.terminate.recv() => None,
+        }
+    }
+}
+
+/// Whether it is certain that the router has not revoked anybody. One that cannot write its state has.
+fn has_changed_nothing(error: &CallError) -> bool {
+    matches!(
+        error,
+        CallError::NotRunning { .. }
+            | CallError::Permission { .. }
+            | CallError::Connect { .. }
+            | CallError::Refused { status: ..500, .. }
+    )
 }
 
 /// Waits until all remaining hosts have the new password, or until `deadline`; returns how many have it.
