@@ -21,6 +21,17 @@ use weft_wire::NetworkKey;
 use crate::service_backends::Candidates;
 use crate::survey::Asked;
 
+/// Where a password to be added comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// It was made for this call, so no other host has it.
+    Generated,
+    /// It has the mark of those that `weft revoke` makes.
+    Revocation,
+    /// Anywhere.
+    Unknown,
+}
+
 /// An external event for the node's mailbox.
 #[derive(Debug)]
 pub(crate) enum Input {
@@ -76,7 +87,7 @@ pub(crate) enum Request {
     Settings(Reply<api::Settings>),
     ChangeSetting(String, api::ChangeSetting, Reply<()>),
     Passwords(Reply<api::Passwords>),
-    AddPassword(Psk, Reply<api::AddedPassword>),
+    AddPassword(Psk, Origin, Reply<api::AddedPassword>),
     RemovePassword(String, api::RemovePassword, Reply<()>),
     /// Hosts to revoke, the new password, and whether to exclude hosts that cannot be sent it.
     Revoke(Vec<String>, Psk, bool, Reply<api::Revoked>),

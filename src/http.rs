@@ -32,7 +32,7 @@ use weft_api::{Report, routes, types as api};
 use weft_ipam::RequestId;
 use weft_router::Psk;
 
-use crate::event::{Failure, Input, Reply, Request};
+use crate::event::{Failure, Input, Origin, Reply, Request};
 use crate::status_page::flows::RecentFlows;
 use crate::{log, status_page};
 
@@ -289,12 +289,27 @@ async fn set_log_level(Body(body): Body<api::SetLogLevel>) -> Answer<StatusCode>
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// [`api::AddPassword`], and whether the caller has just made the password.
+#[derive(serde::Deserialize)]
+struct NewPassword {
+    password: String,
+    #[serde(default)]
+    generated: bool,
+}
+
 async fn add_password(
     State(node): State<Node>,
-    Body(body): Body<api::AddPassword>,
+    Body(body): Body<NewPassword>,
 ) -> Answer<Json<api::AddedPassword>> {
+    let origin = if weft_cli::passwords::is_of_revocation(&body.password) {
+        Origin::Revocation
+    } else if body.generated {
+        Origin::Generated
+    } else {
+        Origin::Unknown
+    };
     let psk = key_of(&node, body.password).await?;
-    node.ask(|reply| Request::AddPassword(psk, reply))
+    node.ask(|reply| Request::AddPassword(psk, origin, reply))
         .await
         .map(Json)
 }

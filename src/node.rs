@@ -28,6 +28,7 @@ mod objects;
 pub(crate) mod passwords;
 mod persisted;
 mod policies;
+mod rejoin;
 mod requests;
 mod restarts;
 mod revocation;
@@ -79,6 +80,7 @@ pub(crate) use names::Names;
 use passwords::Passwords;
 pub(crate) use persisted::Persisted;
 use policies::Policies;
+use rejoin::Rejoining;
 use requests::Waiting;
 use services::Services;
 use survey::Surveys;
@@ -99,6 +101,7 @@ pub(crate) struct Node {
     persisted: Persisted,
     peer: Peer,
     passwords: Passwords,
+    rejoining: Rejoining,
     containers: Containers,
     policies: Policies,
     cluster: Cluster,
@@ -196,6 +199,7 @@ impl Node {
             persisted: parts.persisted,
             peer: parts.peer,
             passwords: parts.passwords,
+            rejoining: Rejoining::default(),
             cluster: Cluster::new(parts.kubernetes),
             last_neighbours: match parts.config.mesh.resume {
                 true => LastNeighbours::load(&parts.config.state_dir),
@@ -384,6 +388,7 @@ impl Node {
         }
         self.review_fast_datapath();
         self.follow_ports(now);
+        self.review_rejoining();
         self.review_gateways(now);
         self.review_services();
         self.review_resolver();

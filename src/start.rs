@@ -39,7 +39,9 @@ use crate::node::{Names, Node, Parts, Persisted, registered};
 use crate::program::{ReadAgain, start_over};
 use crate::run::unix_seconds;
 use crate::runtime_files::RuntimeFiles;
-use crate::state::{Launched, Links, PoolState, RuntimeCopy, State, StateError, Store, Writer};
+use crate::state::{
+    History, Launched, Links, PoolState, RuntimeCopy, State, StateError, Store, Writer,
+};
 use crate::status_page::flows::RecentFlows;
 use crate::vxlan::HostVxlan;
 use crate::{http, log, plugin, proxy, run, status_page, streams, survivors};
@@ -144,7 +146,7 @@ async fn start(
 
     let now = Instant::now();
     let kept = std::mem::take(&mut found.state.passwords);
-    let passwords = Passwords::at_start(kept, psk.as_ref());
+    let passwords = Passwords::at_start(kept, found.history.passwords.clone(), psk.as_ref());
     found.state.passwords = passwords.shared();
     if let Some(why) = passwords.objection(psk.as_ref()) {
         host.warn(why);
@@ -221,6 +223,7 @@ async fn start(
 struct Found {
     store: Store,
     state: State,
+    history: History,
     /// Nobody has heard of this peer yet.
     is_new: bool,
     /// Where the copy of another host's state is, if it was one.
@@ -237,7 +240,13 @@ impl Found {
         self.state.pools.clear();
         self.state.names.clear();
         let writer = Writer::start(self.store, whole, self.doubt)?;
-        Ok(Persisted::new(writer, self.state, self.set_aside, unsaved))
+        Ok(Persisted::new(
+            writer,
+            self.state,
+            self.history,
+            self.set_aside,
+            unsaved,
+        ))
     }
 }
 
@@ -283,6 +292,7 @@ async fn open_state(dir: &Path) -> anyhow::Result<(Identity, Found)> {
         warn!(name = %identity.peer_name(), kept = %kept.display(), "the state is a copy of another host's: this one starts as a new peer");
     }
     let found = Found {
+        history: History::load(dir),
         store,
         state,
         is_new: is_new || set_aside.is_some(),

@@ -15,6 +15,7 @@ mod check;
 pub mod command;
 mod editable_text;
 mod editor;
+mod history;
 mod launched;
 pub(crate) mod private_file;
 mod readable;
@@ -40,6 +41,7 @@ use weft_wire::{Malformed, NetworkKey, PeerName};
 use zeroize::Zeroizing;
 
 use crate::machine_identity::Machine;
+pub(crate) use history::{Displaced, History, PasswordHistory};
 pub(crate) use launched::Launched;
 use readable::{Misfit, Pool};
 pub(crate) use runtime_copy::RuntimeCopy;

@@ -252,15 +252,16 @@ fn delete(file: &Path) -> anyhow::Result<()> {
 const STATE_FILE: &str = "state.json";
 /// What a router holds locked while it runs.
 const LOCK_FILE: &str = "lock";
-/// All of a router's files, including its Kubernetes cache, its neighbours' last addresses, the joined bridges, and how
-/// it was launched.
-const FILES: [&str; 6] = [
+/// All of a router's files, including its Kubernetes cache, its neighbours' last addresses, the joined bridges, how it
+/// was launched, and its history.
+const FILES: [&str; 7] = [
     STATE_FILE,
     LOCK_FILE,
     "kubernetes.json",
     "neighbours.json",
     bridge_link::LIST,
     "launched.json",
+    "history.json",
 ];
 /// Name prefixes of the other files: leftovers of a router killed while writing, backups of an edited state, and the
 /// current and previous log of a background router.

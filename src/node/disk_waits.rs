@@ -90,6 +90,12 @@ impl DiskWaits {
         self.bytes = self.messages.iter().map(|(_, _, bytes)| bytes.len()).sum();
     }
 
+    /// Drops the messages for all peers.
+    pub(super) fn forget_messages(&mut self) {
+        self.messages.clear();
+        self.bytes = 0;
+    }
+
     /// All that has been asked for is carried out, and this was the last change.
     pub(super) fn settle(&mut self, change: u64) {
         let fresh = self.answers.iter_mut().rev();

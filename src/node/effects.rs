@@ -20,6 +20,7 @@ impl Node {
     /// Carries out effects until there are none, then puts a fresh forwarding snapshot in place if one is due.
     pub(super) async fn carry_out(&mut self) {
         self.tell_uptime();
+        self.save_own_changes();
         loop {
             if let Some(effect) = self.peer.poll_effect(Instant::now()) {
                 self.on_effect(effect).await;
@@ -56,6 +57,7 @@ impl Node {
             Effect::Published(peer, Entry::Password(id, told)) => self.on_password(peer, id, &told),
             Effect::Published(peer, Entry::Shared(kind, id, revision)) => {
                 self.on_shared(peer, kind, &id, revision);
+                self.rejoining.last_change = Some(Instant::now());
             }
             Effect::Published(peer, Entry::Container(id, told)) => {
                 self.on_container(peer, id, Some(told));
@@ -74,7 +76,10 @@ impl Node {
             Effect::Withdrawn(peer, Entry::Carrier(gateway, _)) => {
                 self.gateways.on_carrier(peer, gateway, None);
             }
-            Effect::CaughtUp(peer) => self.policies.hold(peer),
+            Effect::CaughtUp(peer) => {
+                self.on_caught_up();
+                self.policies.hold(peer);
+            }
             Effect::Forget(peer) => {
                 self.forget_shared_of(peer);
                 self.forget_networks_of(peer).await;
@@ -171,6 +176,7 @@ impl Node {
             }
             RouterEvent::Connected { peer, hello, .. } => {
                 info!(%peer, nickname = %hello.nickname, "connected");
+                self.greet(peer, &hello.version);
             }
             RouterEvent::Established { peer } => info!(%peer, "established: frames flow"),
             RouterEvent::Disconnected { peer, why, reason } => {
@@ -187,6 +193,7 @@ impl Node {
                 }
                 // What was to go over the connection would come too late.
                 self.persisted.held.forget(peer);
+                self.forget_standing_of(peer);
             }
             RouterEvent::Message { from, body } => self.on_survey(from, &body),
             RouterEvent::TargetsChanged => {
@@ -239,6 +246,7 @@ impl Node {
     fn on_ipam(&mut self, event: IpamEvent) {
         match event {
             IpamEvent::Persist(saved) => {
+                self.rejoining.last_change = Some(Instant::now());
                 self.persisted
                     .save_pool(saved.pool.to_string(), Some(saved));
                 self.review_fast_datapath();

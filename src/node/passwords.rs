@@ -8,181 +8,83 @@
 //! Gossip spreads additions and removals to all hosts. Each persists them, so that a host that was offline can rejoin
 //! with either password. Nothing is published or persisted if there has only ever been one password.
 //!
-//! Invariants: a password that was removed never comes back by gossip; one always remains.
+//! The decisions are in [`table`] and [`handover`].
 
-use std::collections::{BTreeMap, BTreeSet};
+mod handover;
+pub(super) mod table;
+
+use std::collections::BTreeSet;
 use std::time::Instant;
 
-use tracing::{info, warn};
+use tracing::info;
 use weft_api::types as api;
 use weft_gossip::{Entry, PasswordEntry};
-use weft_router::{PasswordId, Psk};
+use weft_router::{ConnectionStatus, PasswordId, Psk};
 use weft_wire::PeerName;
+use weft_wire::control::RefusalReason;
 
 use super::Node;
-use crate::event::Failure;
+use crate::event::{Failure, Origin};
 use crate::run::{horizon, unix_seconds};
-use crate::state::{PasswordState, hex, unhex_key};
-
-/// The most passwords remembered, removed ones included. There are rarely more than two.
-const MAX_PASSWORDS: usize = 32;
-
-/// All passwords, by id.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Passwords {
-    all: BTreeMap<String, PasswordState>,
-    /// Which of them each peer knows.
-    known: BTreeMap<PeerName, BTreeSet<String>>,
-}
-
-impl Passwords {
-    /// The initial passwords: those in the state, if they include the `given` one. An unknown password replaces them
-    /// all.
-    pub(crate) fn at_start(kept: BTreeMap<String, PasswordState>, given: Option<&Psk>) -> Self {
-        let Some(given) = given else {
-            return Self::default();
-        };
-        let id = given.id().to_string();
-        let mut all = kept;
-        let lives = all.values().any(|password| password.key.is_some());
-        if !all.contains_key(&id) || !lives {
-            let key = Some(hex(given.bytes()));
-            all = BTreeMap::from([(id, PasswordState { key, since: 0 })]);
-        }
-        let known = BTreeMap::new();
-        Self { all, known }
-    }
-
-    /// Why the given password is no longer valid, if so.
-    pub(crate) fn objection(&self, given: Option<&Psk>) -> Option<String> {
-        let id = given?.id().to_string();
-        self.is_removed(&id).then(|| {
-            format!(
-                "the password {id}, with which this host was launched, was replaced: the new one is used. Put it where the old one is read from"
-            )
-        })
-    }
-
-    /// The keys that let a peer in, those that most peers know first.
-    pub(crate) fn keys(&self) -> Vec<Psk> {
-        let mut live: Vec<&PasswordState> = self.all.values().collect();
-        live.sort_by_key(|password| password.since);
-        let keys = live
-            .into_iter()
-            .filter_map(|password| key_from_hex(password.key.as_deref()?));
-        keys.collect()
-    }
-
-    /// The passwords to publish and persist; none while there is only the given one.
-    pub(crate) fn shared(&self) -> BTreeMap<String, PasswordState> {
-        match self.all.len() {
-            0 | 1 => BTreeMap::new(),
-            _ => self.all.clone(),
-        }
-    }
-
-    /// Merges a password; returns whether anything changed. If two entries conflict, the removal wins.
-    fn learn(&mut self, id: &str, password: PasswordState) -> bool {
-        let is_news = match self.all.get(id) {
-            None => self.make_room(&password),
-            Some(known) => known.key.is_some() && password.key.is_none(),
-        };
-        if is_news {
-            self.all.insert(id.to_owned(), password);
-        }
-        is_news
-    }
-
-    /// Makes room for one more by evicting the earliest removed password, if that is older. Returns whether it fits.
-    fn make_room(&mut self, newcomer: &PasswordState) -> bool {
-        if !self.is_full() {
-            return true;
-        }
-        match self.oldest_removed() {
-            Some((id, since)) if since < newcomer.since => self.all.remove(&id).is_some(),
-            Some(_) | None => false,
-        }
-    }
-
-    fn is_full(&self) -> bool {
-        self.all.len() >= MAX_PASSWORDS
-    }
-
-    /// The password that was removed first, and when.
-    fn oldest_removed(&self) -> Option<(String, u64)> {
-        let removed = self.all.iter().filter(|(_, p)| p.key.is_none());
-        let (id, oldest) = removed.min_by_key(|(_, password)| password.since)?;
-        Some((id.clone(), oldest.since))
-    }
-
-    /// The timestamp for a new password: later than that of the one it evicts, whatever time a peer published for that
-    /// one.
-    fn next(&self, now: u64) -> u64 {
-        let oldest = self.oldest_removed().filter(|_| self.is_full());
-        oldest.map_or(now, |(_, since)| now.max(since.saturating_add(1)))
-    }
-
-    /// Replaces other passwords with one. If the table is full, a peer has published so many that hosts no longer agree
-    /// on them, so all are removed.
-    fn replace(&mut self, mut others: BTreeSet<String>, id: &str, key: String, since: u64) {
-        if self.is_full() {
-            others.extend(self.live().cloned());
-        }
-        for other in others {
-            self.learn(&other, PasswordState { key: None, since });
-        }
-        let since = self.next(since);
-        let key = Some(key);
-        self.learn(id, PasswordState { key, since });
-    }
-
-    /// Whether this is or was a password of the network.
-    pub(super) fn knows(&self, id: &str) -> bool {
-        self.all.contains_key(id)
-    }
-
-    fn is_removed(&self, id: &str) -> bool {
-        self.all.get(id).is_some_and(|known| known.key.is_none())
-    }
-
-    pub(super) fn live(&self) -> impl Iterator<Item = &String> {
-        self.all.keys().filter(|id| !self.is_removed(id))
-    }
-}
-
-/// The key of a password, as state and peers have it.
-pub(super) fn key_from_hex(text: &str) -> Option<Psk> {
-    unhex_key(text).map(Psk::from_bytes)
-}
+use crate::state::PasswordState;
+use handover::Surroundings;
+use table::MAX_PASSWORDS;
+pub(crate) use table::Passwords;
 
 impl Node {
     /// Adds another password that peers may connect with.
-    pub(super) fn add_password(&mut self, psk: &Psk) -> Result<api::AddedPassword, Failure> {
+    pub(super) fn add_password(
+        &mut self,
+        psk: &Psk,
+        origin: Origin,
+    ) -> Result<api::AddedPassword, Failure> {
         if !self.config.mesh.password {
             return Err(Failure::bad("this network has no password")
                 .hint("stop weft on all hosts, and launch them with one"));
         }
         let id = psk.id().to_string();
-        if self.passwords.is_removed(&id) {
+        if self.passwords.is_live(&id) {
+            return Ok(api::AddedPassword { id });
+        }
+        if self.passwords.knows(&id) {
             return Err(
                 Failure::taken("this password was removed, and does not come back")
                     .hint("take another one: `weft password add` makes it"),
             );
         }
-        let password = PasswordState {
-            key: Some(hex(psk.bytes())),
-            since: self.passwords.next(unix_seconds()),
-        };
-        if self.passwords.learn(&id, password) {
-            info!(%id, "a password was added");
-            self.passwords_changed();
-        } else if !self.passwords.knows(&id) {
+        if let Some(why) = handover::objection(origin, self.surroundings()) {
+            let error = format!("{why}: adding the password could hand it to a revoked host");
+            return Err(Failure::taken(error).hint(
+                "to bring a host back, stop weft there and launch it with the network's password; to replace the password, let `weft password add` make the new one",
+            ));
+        }
+        if !self.passwords.add(psk, unix_seconds()) {
             return Err(
                 Failure::taken(format!("there are {MAX_PASSWORDS} passwords already"))
                     .hint("`weft password list` shows them: remove those that nobody needs"),
             );
         }
+        info!(%id, "a password was added");
+        self.passwords_changed();
         Ok(api::AddedPassword { id })
+    }
+
+    fn surroundings(&self) -> Surroundings {
+        let mut reached = self.peer.reachable();
+        reached.insert(self.config.name);
+        let connections = self.peer.router.connections();
+        let has_wrong_password = |outbound: bool| {
+            let words = RefusalReason::WrongPassword.words();
+            let failed = |c: &ConnectionStatus| c.outbound == outbound && c.info.contains(words);
+            connections.iter().any(failed)
+        };
+        Surroundings {
+            reached: reached.len(),
+            missing: self.address_owners().difference(&reached).count(),
+            is_refused: has_wrong_password(true),
+            is_refusing: has_wrong_password(false),
+            has_removed: self.passwords.live().count() < self.passwords.all().len(),
+        }
     }
 
     /// Removes a password. Unless forced, fails and lists the peers that know no other one.
@@ -207,9 +109,7 @@ impl Node {
                 "wait a moment, or upgrade them; with --force they are left out until they are launched with another one",
             ));
         }
-        let since = unix_seconds();
-        self.passwords
-            .learn(&id, PasswordState { key: None, since });
+        self.passwords.remove(&id, unix_seconds());
         info!(%id, "a password was removed");
         self.passwords_changed();
         Ok(())
@@ -218,8 +118,8 @@ impl Node {
     /// Peers within reach that know no password but this one.
     fn without(&self, live: &BTreeSet<String>, id: &str) -> Vec<String> {
         let knows_another = |peer: &PeerName| {
-            let mut known = self.passwords.known.get(peer).into_iter().flatten();
-            known.any(|other| other != id && live.contains(other))
+            let mut others = live.iter().filter(|other| *other != id);
+            others.any(|other| self.passwords.is_accepted_by(*peer, other) == Some(true))
         };
         let reachable = self.peer.reachable().into_iter();
         self.called(reachable.filter(|peer| !knows_another(peer)))
@@ -227,12 +127,12 @@ impl Node {
 
     pub(super) fn passwords(&self) -> api::Passwords {
         let reachable = self.peer.reachable();
-        let live = self.passwords.all.iter().filter(|(_, p)| p.key.is_some());
+        let live = self.passwords.all().iter().filter(|(_, p)| p.key.is_some());
         let passwords = live.map(|(id, password)| {
             let knows = |peer: &&PeerName| {
-                let known = self.passwords.known.get(*peer);
+                let accepts = self.passwords.is_accepted_by(**peer, id);
                 // A peer that never heard of another password was launched with the first.
-                known.map_or(password.since == 0, |known| known.contains(id))
+                accepts.unwrap_or(password.since == 0)
             };
             api::PasswordInfo {
                 id: id.clone(),
@@ -248,55 +148,51 @@ impl Node {
 
     /// Handles a password published by another peer. A network without a password has none to replace.
     pub(super) fn on_password(&mut self, peer: PeerName, id: String, told: &PasswordEntry) {
-        if told.since > horizon(unix_seconds()) {
+        if !self.config.mesh.password || told.since > horizon(unix_seconds()) {
             return;
-        }
-        if told.key.is_some() {
-            let known = self.passwords.known.entry(peer).or_default();
-            known.insert(id.clone());
         }
         let password = PasswordState {
             key: told.key.as_ref().map(|key| key.as_str().to_owned()),
             since: told.since,
         };
-        if self.config.mesh.password && self.passwords.learn(&id, password) {
+        if self.passwords.handle_published(peer, &id, password) {
             info!(%peer, id, removed = told.key.is_none(), "a password of the network has changed");
             self.passwords_changed();
         }
     }
 
     pub(super) fn on_password_gone(&mut self, peer: PeerName, id: &str) {
-        if let Some(known) = self.passwords.known.get_mut(&peer) {
-            known.remove(id);
-        }
+        self.passwords.handle_withdrawn(peer, id);
     }
 
     pub(super) fn forget_passwords_of(&mut self, peer: PeerName) {
-        self.passwords.known.remove(&peer);
-    }
-
-    /// Replaces the other passwords with this one.
-    pub(super) fn replace_passwords(&mut self, others: BTreeSet<String>, psk: &Psk, since: u64) {
-        let (id, key) = (psk.id().to_string(), hex(psk.bytes()));
-        let since = since.min(horizon(unix_seconds()));
-        self.passwords.replace(others, &id, key, since);
-        self.passwords_changed();
+        self.passwords.forget(peer);
     }
 
     /// Propagates a password change to the router, the state and peers.
-    fn passwords_changed(&mut self) {
+    pub(super) fn passwords_changed(&mut self) {
         let keys = self.passwords.keys();
-        if keys.is_empty() {
-            return warn!("refusing to remove the last password");
+        // Without any, the router would let everybody in.
+        if !keys.is_empty() {
+            self.peer.router.set_passwords(keys);
         }
-        self.peer.router.set_passwords(keys);
         self.persisted.state.passwords = self.passwords.shared();
         self.persisted.save();
         self.publish_passwords();
     }
 
+    /// Saves what the next start needs to know of earlier passwords, if that has changed.
+    pub(super) fn save_password_history(&mut self) {
+        let history = self.passwords.history();
+        if self.persisted.history.passwords != *history {
+            self.persisted.history.passwords = history.clone();
+            self.persisted.save_history();
+        }
+    }
+
     /// Tells all peers of the passwords, if there ever was more than one.
     pub(super) fn publish_passwords(&mut self) {
+        self.save_password_history();
         for (id, password) in self.passwords.shared() {
             let key = password
                 .key
@@ -304,111 +200,6 @@ impl Node {
             let since = password.since;
             let told = Entry::Password(id, PasswordEntry { key, since });
             self.peer.publish(told, Instant::now());
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn psk(password: &str) -> Psk {
-        Psk::derive(password, "weft").unwrap()
-    }
-
-    fn id(password: &str) -> String {
-        psk(password).id().to_string()
-    }
-
-    fn kept(live: &[&str], removed: &[&str]) -> BTreeMap<String, PasswordState> {
-        let live = live.iter().zip(1..).map(|(password, since)| {
-            let key = Some(hex(psk(password).bytes()));
-            (id(password), PasswordState { key, since })
-        });
-        let removed = removed.iter().map(|password| {
-            let (key, since) = (None, 9);
-            (id(password), PasswordState { key, since })
-        });
-        live.chain(removed).collect()
-    }
-
-    #[test]
-    fn a_host_that_was_away_comes_back_with_either_password() {
-        let ids = |passwords: &Passwords| -> Vec<String> {
-            let keys = passwords.keys();
-            keys.iter().map(|key| key.id().to_string()).collect()
-        };
-        for (kept, given, expected, objects) in [
-            (kept(&[], &[]), "old", &["old"][..], false),
-            (kept(&["old", "new"], &[]), "old", &["old", "new"], false),
-            (kept(&["old", "new"], &[]), "new", &["old", "new"], false),
-            (kept(&["new"], &["old"]), "old", &["new"], true),
-            (kept(&["new"], &["old"]), "new", &["new"], false),
-            // Launched anew with one that nobody has heard of: the operator means just that.
-            (kept(&["old", "new"], &[]), "other", &["other"], false),
-            (kept(&["new"], &["old"]), "other", &["other"], false),
-        ] {
-            let given = psk(given);
-            let passwords = Passwords::at_start(kept, Some(&given));
-            let expected: Vec<String> = expected.iter().map(|password| id(password)).collect();
-            assert_eq!(ids(&passwords), expected);
-            assert_eq!(passwords.objection(Some(&given)).is_some(), objects);
-        }
-        assert!(
-            Passwords::at_start(kept(&["old"], &[]), None)
-                .keys()
-                .is_empty()
-        );
-    }
-
-    #[test]
-    fn a_removed_password_does_not_come_back_and_a_single_one_is_no_news() {
-        let mut passwords = Passwords::at_start(BTreeMap::new(), Some(&psk("old")));
-        assert!(passwords.shared().is_empty());
-        let new = kept(&["new"], &[]).remove(&id("new")).unwrap();
-        assert!(passwords.learn(&id("new"), new.clone()));
-        assert!(!passwords.learn(&id("new"), new.clone()));
-        assert_eq!(passwords.shared().len(), 2);
-        let gone = PasswordState {
-            key: None,
-            since: 5,
-        };
-        assert!(passwords.learn(&id("new"), gone));
-        assert!(!passwords.learn(&id("new"), new));
-        assert_eq!(passwords.keys().len(), 1);
-
-        // However often it is replaced, there is room for the next.
-        for since in 10..100 {
-            let (key, id) = (Some(hex(&[7; 32])), format!("{since:08x}"));
-            assert!(passwords.learn(&id, PasswordState { key, since }));
-            let key = None;
-            assert!(passwords.learn(&id, PasswordState { key, since }));
-            assert!(passwords.all.len() <= MAX_PASSWORDS);
-        }
-        assert!(!passwords.learn(
-            "0000000a",
-            PasswordState {
-                key: None,
-                since: 10
-            }
-        ));
-        assert_eq!(passwords.keys().len(), 1);
-    }
-
-    #[test]
-    fn whatever_a_member_tells_of_passwords_one_can_take_the_place_of_all() {
-        let fake = Some(hex(&[7; 32]));
-        for told in [None, fake] {
-            let mut passwords = Passwords::at_start(BTreeMap::new(), Some(&psk("old")));
-            for number in 0..2 * MAX_PASSWORDS {
-                let (key, since) = (told.clone(), horizon(0));
-                passwords.learn(&format!("{number:08x}"), PasswordState { key, since });
-            }
-            let new = hex(psk("new").bytes());
-            passwords.replace(BTreeSet::from([id("old")]), &id("new"), new, 10);
-            let left: Vec<_> = passwords.live().collect();
-            assert_eq!(left, [&id("new")]);
-            assert!(passwords.all.len() <= MAX_PASSWORDS);
         }
     }
 }

@@ -19,7 +19,7 @@ use weft_wire::PeerName;
 use super::Node;
 use super::disk_waits::{DiskWaits, Due};
 use crate::event::Failure;
-use crate::state::{Changes, Outcome, State, Writer};
+use crate::state::{Changes, History, Outcome, State, Writer};
 
 /// The delay before a failed write is retried, if nothing changes.
 const RETRY: Duration = Duration::from_secs(2);
@@ -30,6 +30,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Persisted {
     /// All but pools and names, which the writer has.
     pub(crate) state: State,
+    /// Earlier passwords, and this host's own changes.
+    pub(crate) history: History,
     /// Where the state that was found at the start is, if it was a copy of another host's.
     pub(crate) set_aside: Option<PathBuf>,
     /// Why the last write failed, if it did.
@@ -56,12 +58,14 @@ impl Persisted {
     pub(crate) fn new(
         writer: Writer,
         state: State,
+        history: History,
         set_aside: Option<PathBuf>,
         failure: Option<String>,
     ) -> Self {
         let changed = u64::from(failure.is_some());
         Self {
             state,
+            history,
             set_aside,
             failure,
             writer,
@@ -81,6 +85,12 @@ impl Persisted {
     pub(super) fn save(&mut self) {
         self.changed += 1;
         self.is_state_changed = true;
+    }
+
+    /// Schedules a write of the history as it is now.
+    pub(super) fn save_history(&mut self) {
+        self.changed += 1;
+        self.changes.history = Some(self.history.clone());
     }
 
     /// Schedules a write of a pool's ring and allocations, or their removal if there are none.

@@ -72,8 +72,8 @@ impl Node {
                 send(reply, self.change_setting(&name, &body.value));
             }
             Request::Passwords(reply) => send(reply, Ok(self.passwords())),
-            Request::AddPassword(psk, reply) => {
-                let added = self.add_password(&psk);
+            Request::AddPassword(psk, origin, reply) => {
+                let added = self.add_password(&psk, origin);
                 self.grant(reply, added);
             }
             Request::RemovePassword(id, body, reply) => {
@@ -81,6 +81,9 @@ impl Node {
                 self.grant(reply, removed);
             }
             Request::Revoke(hosts, psk, force, reply) => {
+                // A password that the revoked host has added must be known, or it would stay valid.
+                self.peer.flush_gossip(Instant::now());
+                self.carry_out().await;
                 let revoked = self.revoke(&hosts, &psk, force);
                 self.grant(reply, revoked);
             }

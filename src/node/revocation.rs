@@ -10,23 +10,31 @@
 //! then notifies its remaining neighbours, and only then publishes the password as [`super::passwords`] does. A
 //! connection delivers in order, so a host learns of the revocation before gossip brings it the password.
 //!
+//! Until a neighbour has passed the revocation on, it may still listen to the revoked host, so it is muted. If its
+//! objects or rings differ from the creator's when the revocation reaches it, it [rejoins](super::rejoin).
+//!
 //! Invariant: the new password is sent only to hosts that were reachable from its creator and are not revoked.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 use weft_api::types as api;
+use weft_peer::REVOCATION;
 use weft_router::{PasswordId, Psk};
 use weft_wire::PeerName;
 
 use super::Node;
-use super::passwords::key_from_hex;
-use super::survey::{REVOCATION, answers, header};
+use super::passwords::table::{Passwords, key_from_hex};
+use super::survey::{answers, header};
 use crate::event::Failure;
-use crate::run::unix_seconds;
+use crate::run::{horizon, unix_seconds};
 use crate::state::hex;
+
+/// How long a revocation can be under way: three times as long as a silent connection lasts.
+const MAX_DELAY: Duration = Duration::from_secs(60);
 
 /// The revocation message between hosts.
 #[derive(Serialize, Deserialize)]
@@ -39,9 +47,47 @@ struct Revocation {
     removed: BTreeSet<String>,
     gone: BTreeSet<PeerName>,
     staying: BTreeSet<PeerName>,
+    /// What the creator had; release 0.2.0 neither writes it nor passes it on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    snapshot: Option<Snapshot>,
+}
+
+/// A host's objects and address rings, in short.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Snapshot {
+    /// How many revisions of objects it has.
+    revisions: usize,
+    /// A checksum of them and of the rings.
+    digest: u64,
+}
+
+/// What a revocation from a neighbour means to this host.
+#[derive(Debug, PartialEq, Eq)]
+enum Meaning {
+    /// It ends a password that is valid here.
+    News,
+    /// The neighbour has followed the one that this host has.
+    Echo,
+    /// The neighbour has followed an earlier one, and has yet to get the last.
+    Stale,
+    /// The neighbour has followed another, such as one by the revoked host.
+    Rival,
 }
 
 impl Revocation {
+    /// `id` is that of its password.
+    fn meaning(&self, id: &str, passwords: &Passwords) -> Meaning {
+        if passwords.is_live(id) {
+            Meaning::Echo
+        } else if passwords.knows(id) {
+            Meaning::Stale
+        } else if self.removed.iter().any(|id| passwords.is_live(id)) {
+            Meaning::News
+        } else {
+            Meaning::Rival
+        }
+    }
+
     fn emit(&self) -> serde_json::Result<Vec<u8>> {
         Ok([header(REVOCATION, 0), serde_json::to_vec(self)?].concat())
     }
@@ -98,6 +144,7 @@ impl Node {
             removed: self.passwords.live().cloned().collect(),
             gone,
             staying,
+            snapshot: self.is_up_to_date().then(|| self.snapshot()),
         };
         self.follow(psk, revocation);
         Ok(answer)
@@ -114,8 +161,52 @@ impl Node {
         let Some(psk) = key_from_hex(&revocation.key) else {
             return debug!(peer = %from, "a revocation has an invalid password key");
         };
-        if self.config.mesh.password && !self.passwords.knows(&psk.id().to_string()) {
-            self.follow(&psk, revocation);
+        if !self.config.mesh.password {
+            return;
+        }
+        let now = Instant::now();
+        match revocation.meaning(&psk.id().to_string(), &self.passwords) {
+            Meaning::News => {
+                let theirs = revocation.snapshot.filter(|_| self.has_changed_lately(now));
+                let differing = theirs.filter(|theirs| *theirs != self.snapshot());
+                self.follow(&psk, revocation);
+                if let Some(theirs) = differing {
+                    self.rejoin(Some(theirs.revisions), now);
+                }
+                self.peer.unmute(from, now);
+            }
+            Meaning::Echo => self.peer.unmute(from, now),
+            Meaning::Stale => {}
+            Meaning::Rival => {
+                warn!(peer = %from, "a neighbour has followed another revocation: launch it with this host's password");
+                self.peer.router.dismiss(from, now);
+            }
+        }
+    }
+
+    /// Whether others can take this host's objects and rings for the network's. A link is established only with
+    /// equal rings.
+    fn is_up_to_date(&self) -> bool {
+        let links = self.peer.router.own_links();
+        !self.is_rejoining() && links.values().any(|link| link.established)
+    }
+
+    /// Whether anything here can have changed since a revocation that arrives now was made.
+    fn has_changed_lately(&self, now: Instant) -> bool {
+        let last = self.rejoining.last_change;
+        last.is_some_and(|at| now.saturating_duration_since(at) < MAX_DELAY)
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        let mut hasher = DefaultHasher::new();
+        self.hash_objects(&mut hasher);
+        // Hosts differ in which pool is their default one, and so comes first.
+        let pools = self.peer.ipam.iter();
+        let rings = pools.map(|pool| format!("{} {}", pool.pool(), pool.digest()));
+        rings.collect::<BTreeSet<_>>().hash(&mut hasher);
+        Snapshot {
+            revisions: self.count_revisions(),
+            digest: hasher.finish(),
         }
     }
 
@@ -123,6 +214,9 @@ impl Node {
     fn follow(&mut self, psk: &Psk, revocation: Revocation) {
         let (now, id) = (Instant::now(), psk.id());
         warn!(%id, gone = ?revocation.gone, "hosts were revoked, and the password of the network has changed");
+        for neighbour in self.peer.router.connected() {
+            self.peer.router.mute(neighbour, now);
+        }
         self.peer.router.keep_only(&revocation.staying, now);
         self.peer.router.forget_peers(&revocation.gone, now);
         if let Ok(body) = revocation.emit() {
@@ -135,7 +229,9 @@ impl Node {
         let removed = revocation.removed.iter();
         let removed = removed.filter_map(|id| PasswordId::parse(id));
         let removed = removed.map(|id| id.to_string()).collect();
-        self.replace_passwords(removed, psk, revocation.since);
+        let since = revocation.since.min(horizon(unix_seconds()));
+        self.passwords.replace(removed, psk, since);
+        self.passwords_changed();
     }
 
     /// Reachable hosts that should stay but could not be notified or told apart.
@@ -162,6 +258,30 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::passwords::table::tests::{id, launched, psk};
+
+    #[test]
+    fn only_a_revocation_that_ends_a_valid_password_is_followed() {
+        let meaning = |passwords: &Passwords, ended: &str, new: &str| {
+            let revocation = Revocation {
+                key: hex(psk(new).bytes()),
+                since: 10,
+                removed: [id(ended)].into(),
+                gone: BTreeSet::new(),
+                staying: BTreeSet::new(),
+                snapshot: None,
+            };
+            revocation.meaning(&id(new), passwords)
+        };
+        let mut passwords = launched("old");
+        assert_eq!(meaning(&passwords, "old", "new"), Meaning::News);
+        passwords.replace(BTreeSet::new(), &psk("new"), 10);
+        assert_eq!(meaning(&passwords, "old", "new"), Meaning::Echo);
+        assert_eq!(meaning(&passwords, "old", "counter"), Meaning::Rival);
+        assert_eq!(meaning(&passwords, "new", "newer"), Meaning::News);
+        passwords.replace(BTreeSet::new(), &psk("newer"), 20);
+        assert_eq!(meaning(&passwords, "old", "new"), Meaning::Stale);
+    }
 
     #[test]
     fn a_revocation_of_release_0_2_0_is_read_whole_and_written_the_same() {

@@ -1,6 +1,7 @@
 //! Syncs shared objects of one kind between peers, requests and the state file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,13 +13,15 @@ use weft_wire::PeerName;
 
 use crate::event::Failure;
 use crate::run::{horizon, unix_seconds};
-use crate::state::SharedState;
+use crate::state::{History, SharedState};
 
 /// The objects, which of them the state file has yet to get, and what this peer publishes of them.
 #[derive(Debug)]
 pub(super) struct SharedObjects<T: Object> {
     set: SharedSet<T>,
     unkept: BTreeSet<T::Id>,
+    /// Revisions made on this host that the history has yet to get.
+    made_here: BTreeMap<String, SharedState>,
     published: Published,
 }
 
@@ -34,16 +37,11 @@ impl<T: Object + Clone> SharedObjects<T> {
     /// Restores the objects of the last run.
     pub(super) fn at_start(kept: &BTreeMap<String, SharedState>) -> Self {
         let mut set = SharedSet::default();
-        for (id, kept) in kept {
-            let manifest = kept.manifest.as_ref().map(|kept| kept.to_string().into());
-            let since = kept.since;
-            if let Ok(id) = id.parse() {
-                set.merge(&id, Revision { since, manifest });
-            }
-        }
+        merge_saved(&mut set, kept);
         Self {
             set,
             unkept: BTreeSet::new(),
+            made_here: BTreeMap::new(),
             published: Published::default(),
         }
     }
@@ -69,7 +67,7 @@ impl<T: Object + Clone> SharedObjects<T> {
         self.set = set;
         for id in ids {
             info!(kind = %T::KIND, %id, "applied");
-            self.unkept.insert(id);
+            self.note_own(id);
         }
         Ok(())
     }
@@ -85,8 +83,63 @@ impl<T: Object + Clone> SharedObjects<T> {
                 .hint(format!("`{list}` lists the existing ones")));
         };
         info!(kind = %T::KIND, %id, "removed");
-        self.unkept.insert(id);
+        self.note_own(id);
         Ok(())
+    }
+
+    fn note_own(&mut self, id: T::Id) {
+        if let Some(revision) = self.set.revision(&id) {
+            self.made_here.insert(id.to_string(), to_saved(revision));
+        }
+        self.unkept.insert(id);
+    }
+
+    /// Writes the changes made on this host to the history; returns whether there were any.
+    pub(super) fn save_own(&mut self, history: &mut History) -> bool {
+        if self.made_here.is_empty() {
+            return false;
+        }
+        let own = history
+            .changes
+            .entry(T::KIND.label().to_owned())
+            .or_default();
+        own.append(&mut self.made_here);
+        // A removal that the set has forgotten is not needed here either.
+        own.retain(|id, _| id.parse().is_ok_and(|id| self.set.revision(&id).is_some()));
+        true
+    }
+
+    /// Makes all revisions provisional that were not made on this host.
+    pub(super) fn distrust(&mut self, history: &History) {
+        let own = history.changes.get(T::KIND.label());
+        self.set.distrust(|id, revision| {
+            let own = own.and_then(|own| own.get(&id.to_string()));
+            own.is_some_and(|own| *own == to_saved(revision))
+        });
+        self.mark_all_changed();
+    }
+
+    /// Restores this host's changes that a provisional revision had replaced, and drops the remaining provisional
+    /// ones. Returns the kind and id of each object that is gone.
+    pub(super) fn drop_provisional(&mut self, history: &History) -> Vec<String> {
+        if let Some(own) = history.changes.get(T::KIND.label()) {
+            merge_saved(&mut self.set, own);
+        }
+        self.mark_all_changed();
+        let dropped = self.set.drop_provisional().into_iter();
+        dropped.map(|id| format!("{} {id}", T::KIND)).collect()
+    }
+
+    fn mark_all_changed(&mut self) {
+        let ids = self.set.revisions().map(|(id, _)| id.clone());
+        self.unkept.extend(ids);
+    }
+
+    /// Adds all revisions to a checksum.
+    pub(super) fn hash_revisions(&self, hasher: &mut impl Hasher) {
+        for (id, revision) in self.set.revisions() {
+            (id.to_string(), revision).hash(hasher);
+        }
     }
 
     /// Publishes the objects that this peer is responsible for.
@@ -133,11 +186,7 @@ impl<T: Object + Clone> SharedObjects<T> {
         let unkept = std::mem::take(&mut self.unkept);
         for id in &unkept {
             if let Some(revision) = self.set.revision(id) {
-                let manifest = revision.manifest.as_ref();
-                let manifest =
-                    manifest.and_then(|text| serde_json::from_str(text).ok().map(Arc::new));
-                let since = revision.since;
-                kept.insert(id.to_string(), SharedState { since, manifest });
+                kept.insert(id.to_string(), to_saved(revision));
             }
         }
         // Of those that were removed long ago some are forgotten.
@@ -147,6 +196,24 @@ impl<T: Object + Clone> SharedObjects<T> {
             kept.retain(|id, _| is_known(id));
         }
         !unkept.is_empty()
+    }
+}
+
+fn to_saved(revision: &Revision) -> SharedState {
+    let manifest = revision.manifest.as_ref();
+    SharedState {
+        since: revision.since,
+        manifest: manifest.and_then(|text| serde_json::from_str(text).ok().map(Arc::new)),
+    }
+}
+
+fn merge_saved<T: Object>(set: &mut SharedSet<T>, saved: &BTreeMap<String, SharedState>) {
+    for (id, saved) in saved {
+        let manifest = saved.manifest.as_ref().map(|json| json.to_string().into());
+        let since = saved.since;
+        if let Ok(id) = id.parse() {
+            set.merge(&id, Revision { since, manifest });
+        }
     }
 }
 
@@ -214,6 +281,35 @@ mod tests {
         }
         let all = "carrier container gateway link mac name net password peer policy ring service";
         assert_eq!(kinds, all.split(' ').collect());
+    }
+
+    #[test]
+    fn a_change_made_here_outlives_its_removal_by_a_distrusted_peer() {
+        let policy = |name: &str| {
+            let metadata = serde_json::json!({ "name": name });
+            let manifest = serde_json::json!({
+                "kind": "NetworkPolicy", "metadata": metadata, "spec": { "podSelector": {} }
+            });
+            <Policy as Object>::parse(&manifest.to_string()).unwrap()
+        };
+        let mut policies = SharedObjects::<Policy>::at_start(&BTreeMap::new());
+        let (mut history, mut saved) = (History::default(), BTreeMap::new());
+        policies.apply(vec![policy("a"), policy("b")]).unwrap();
+        assert!(policies.save_own(&mut history));
+        let (peer, since) = (PeerName::from_bytes([2; 6]), unix_seconds() + 9);
+        let theirs = Some(Object::manifest(&policy("c")).into());
+        for (id, manifest) in [("default/b", None), ("default/c", theirs)] {
+            assert!(policies.handle_published(peer, id, Revision { since, manifest }));
+        }
+        policies.distrust(&history);
+        policies.keep(&mut saved);
+
+        let mut policies = SharedObjects::<Policy>::at_start(&saved);
+        assert_eq!(policies.to_publish(peer).count(), 1);
+        assert_eq!(policies.drop_provisional(&history), ["policy default/c"]);
+        assert!(policies.keep(&mut saved));
+        assert!(saved.keys().eq(["default/a", "default/b"]));
+        assert_eq!(policies.all().count(), 2);
     }
 
     fn saved_again<T: Object + Clone>(recorded: &BTreeMap<String, SharedState>) {

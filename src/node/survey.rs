@@ -6,6 +6,7 @@
 //! ```text
 //!  '?' (1) | 0: question, 1: answer (1) | number of the survey (8) | the host as JSON, in an answer
 //!  '?' (1) | 2: hosts are shut out (1) | 0 (8) | who, and the new password, as JSON
+//!  '?' (1) | 3: the sender's standing (1) | 0 (8) | its passwords, as JSON
 //! ```
 //!
 //! Invariant: a peer builds its description at most once a second, and each requester gets [`MAX_OPEN`] replies in that
@@ -18,7 +19,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc;
 use tracing::debug;
 use weft_api::survey::{Host, Located, Place, Silence, Silent};
-use weft_peer::HOST_MESSAGE;
+use weft_peer::{HOST_MESSAGE, REVOCATION};
 use weft_router::SendError;
 use weft_wire::{NetworkKey, PeerName};
 
@@ -27,8 +28,8 @@ use crate::survey::Asked;
 
 const QUESTION: u8 = 0;
 const ANSWER: u8 = 1;
-/// What [`super::revocation`] sends; a survey never has it.
-pub(super) const REVOCATION: u8 = 2;
+/// What [`super::rejoin`] sends; a survey never has it.
+pub(super) const STANDING: u8 = 3;
 /// The first release that answers.
 const SINCE: (u64, u64) = (0, 2);
 /// How long this host's description is cached.
@@ -142,6 +143,7 @@ impl Node {
                 }
             }
             REVOCATION => self.on_revocation(from, text),
+            STANDING => self.on_standing(from, text),
             _ => self.take_answer(from, number, text, now),
         }
     }

@@ -19,6 +19,7 @@ use weft_api::values::decoded;
 use weft_net::busy_resources::retry_while_busy;
 use weft_net::files::try_lock;
 
+use super::history::{self, History};
 use super::private_file::{self, within};
 use super::{FORMAT, RuntimeCopy, State};
 
@@ -187,6 +188,16 @@ impl Store {
             self.replace(FILE, &text)
         });
         written.map_err(failed("write", &self.path.join(FILE)))
+    }
+
+    /// Writes the history to the disk.
+    ///
+    /// # Errors
+    /// As [`Store::save`].
+    pub(super) fn save_history(&self, history: &History) -> Result<(), StateError> {
+        let text = serde_json::to_vec(history).map_err(io::Error::from);
+        let written = text.and_then(|text| self.replace(history::FILE, &text));
+        written.map_err(failed("write", &self.path.join(history::FILE)))
     }
 
     /// Keeps the state beside the next one, because it is a copy of another machine's; returns where.

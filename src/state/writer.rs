@@ -17,7 +17,7 @@ use weft_dns::NameTable;
 use weft_ipam::Saved;
 
 use super::store::{Place, Store};
-use super::{NameState, PoolState, State, StateError};
+use super::{History, NameState, PoolState, State, StateError};
 use crate::machine_identity::{Machine, Verdict};
 
 /// How often to check that the file and directory are still in place.
@@ -32,6 +32,8 @@ pub(crate) struct Changes {
     pub(crate) names: Option<Arc<NameTable>>,
     /// All else, without pools and names.
     pub(crate) rest: Option<State>,
+    /// The history, which has a file of its own.
+    pub(crate) history: Option<History>,
 }
 
 /// A report from the writer.
@@ -61,6 +63,7 @@ impl Writer {
         let keeper = Keeper {
             store,
             state,
+            history: None,
             doubt,
             is_covered: false,
             said,
@@ -87,6 +90,8 @@ impl Writer {
 struct Keeper {
     store: Store,
     state: State,
+    /// A history that is not on the disk yet.
+    history: Option<History>,
     doubt: Option<Machine>,
     is_covered: bool,
     said: UnboundedSender<Outcome>,
@@ -104,7 +109,7 @@ impl Keeper {
             match job {
                 Some(changes) => {
                     self.apply(changes);
-                    let done = self.store.save(&self.state);
+                    let done = self.save();
                     let done = done.map_err(|e| format!("{:#}", anyhow::Error::from(e)));
                     self.say(Outcome::Done(done));
                 }
@@ -113,13 +118,28 @@ impl Keeper {
         }
     }
 
+    /// The history goes first: it has the passwords that the state is about to lose.
+    fn save(&mut self) -> Result<(), StateError> {
+        if let Some(history) = &self.history {
+            self.store.save_history(history)?;
+            self.history = None;
+        }
+        self.store.save(&self.state)
+    }
+
     fn say(&self, outcome: Outcome) {
         // Nobody hears it if the router is ending.
         let _ = self.said.send(outcome);
     }
 
     fn apply(&mut self, changes: Changes) {
-        let Changes { pools, names, rest } = changes;
+        let Changes {
+            pools,
+            names,
+            rest,
+            history,
+        } = changes;
+        self.history = history.or(self.history.take());
         if let Some(rest) = rest {
             let before = std::mem::replace(&mut self.state, rest);
             (self.state.pools, self.state.names) = (before.pools, before.names);
@@ -170,7 +190,7 @@ impl Keeper {
     /// Periodic checks while nothing changes.
     fn look_after(&mut self) {
         if !self.store.has_state() {
-            match self.store.save(&self.state) {
+            match self.save() {
                 Ok(()) => info!("the state file was gone: it is written again"),
                 Err(error) => {
                     warn!(error = %anyhow::Error::from(error), "the state file is gone");

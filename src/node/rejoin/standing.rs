@@ -1,0 +1,165 @@
+//! What neighbours tell each other first, and how both conclude from it that one has missed a revocation.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::passwords::table::{Passwords, Table, is_of_revocation, live};
+
+/// A host's passwords, past and present.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Standing {
+    /// Its table.
+    pub(super) passwords: Table,
+    /// The ids of those under which it had peers before it was launched with another one.
+    former: BTreeSet<String>,
+}
+
+impl Standing {
+    pub(super) fn of(passwords: &Passwords) -> Self {
+        Self {
+            passwords: passwords.all().clone(),
+            former: passwords.former(),
+        }
+    }
+
+    /// `Less` if this host has missed a revocation that the other knows of. `None` if they have no valid password in
+    /// common, so that one of the two standings is out of date.
+    pub(super) fn compare(&self, other: &Self) -> Option<Ordering> {
+        let theirs: BTreeSet<&String> = live(&other.passwords).collect();
+        live(&self.passwords).find(|id| theirs.contains(id))?;
+        Some(other.has_missed(self).cmp(&self.has_missed(other)))
+    }
+
+    fn has_missed(&self, other: &Self) -> bool {
+        let (ours, theirs) = (&self.passwords, &other.passwords);
+        let mut revocation = theirs.iter().filter(|(_, p)| is_of_revocation(theirs, p));
+        // There was none, or this host had its password before it was launched with a later one.
+        if revocation.all(|(id, _)| self.former.contains(id)) {
+            return false;
+        }
+        // `weft revoke` was run among the hosts that missed it, with the password of those that stayed.
+        let is_imitation = ours.iter().any(|(id, password)| {
+            let first = theirs.get(id).filter(|first| first.key == password.key);
+            password.key.is_some()
+                && is_of_revocation(ours, password)
+                && first.is_some_and(|first| (1..password.since).contains(&first.since))
+        });
+        let removed = || theirs.iter().filter(|(_, p)| p.key.is_none());
+        if removed().any(|(id, _)| ours.contains_key(id)) {
+            return is_imitation;
+        }
+        // A host of another network loses nothing. One that shows no past may have had any.
+        let has_no_past = self.former.is_empty() && ours.keys().all(|id| theirs.contains_key(id));
+        has_no_past || removed().any(|(id, _)| self.former.contains(id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::passwords::table::tests::{id, launched, peer, psk, relaunched};
+
+    fn member(password: &str) -> Passwords {
+        let mut passwords = launched(password);
+        passwords.note_peer();
+        passwords
+    }
+
+    fn revoked(mut passwords: Passwords, new: &str, now: u64) -> Passwords {
+        passwords.replace(BTreeSet::new(), &psk(new), now);
+        passwords
+    }
+
+    fn rotated(mut passwords: Passwords, old: &str, new: &str, now: u64) -> Passwords {
+        assert!(passwords.add(&psk(new), now));
+        passwords.remove(&id(old), now);
+        passwords
+    }
+
+    /// Both ends come to the same conclusion.
+    fn compare(one: &Passwords, other: &Passwords) -> Option<Ordering> {
+        let (one, other) = (Standing::of(one), Standing::of(other));
+        let order = one.compare(&other);
+        assert_eq!(other.compare(&one), order.map(Ordering::reverse));
+        order
+    }
+
+    #[test]
+    fn a_host_that_missed_a_revocation_is_behind_until_it_has_rejoined() {
+        let network = revoked(member("old"), "new", 100);
+        let away = member("old");
+        let mut elsewhere = relaunched(&network, "of the revoked host");
+        elsewhere.note_peer();
+        let once = [
+            relaunched(&away, "new"),
+            relaunched(&relaunched(&away, "nwe"), "new"),
+            // It has followed a revocation that the revoked host made.
+            relaunched(&revoked(away.clone(), "counter", 90), "new"),
+            revoked(away.clone(), "new", 110),
+            relaunched(&elsewhere, "new"),
+            // Its last run was of an earlier release, or it is new and has met one of the above.
+            member("new"),
+        ];
+        let mut cases: Vec<_> = once
+            .into_iter()
+            .map(|host| (host, network.clone()))
+            .collect();
+        for later in [
+            revoked(network.clone(), "newer", 200),
+            rotated(network.clone(), "new", "newer", 200),
+        ] {
+            cases.push((relaunched(&away, "newer"), later));
+        }
+        cases.push((
+            relaunched(&network, "newer"),
+            revoked(network, "newer", 200),
+        ));
+        for (case, (mut host, network)) in cases.into_iter().enumerate() {
+            assert_eq!(compare(&host, &network), Some(Ordering::Less), "{case}");
+            let neighbour = host.clone();
+            host.adopt(peer(1), network.all());
+            assert_eq!(compare(&host, &network), Some(Ordering::Equal), "{case}");
+            assert_eq!(compare(&neighbour, &host), Some(Ordering::Less), "{case}");
+        }
+    }
+
+    #[test]
+    fn without_a_missed_revocation_nobody_is_behind() {
+        let old = member("old");
+        let network = revoked(old.clone(), "new", 100);
+        let mut joining = member("other");
+        assert!(joining.add(&psk("new"), 200));
+        for (case, (one, other)) in [
+            // All hosts are launched with a new password.
+            (relaunched(&old, "new"), relaunched(&old, "new")),
+            (relaunched(&network, "newer"), launched("newer")),
+            // A rotation, all within a second.
+            (relaunched(&old, "new"), rotated(old, "old", "new", 100)),
+            (
+                relaunched(&network, "newer"),
+                rotated(network.clone(), "new", "newer", 200),
+            ),
+            (relaunched(&network, "old"), network.clone()),
+            (
+                relaunched(&relaunched(&network, "nwe"), "new"),
+                network.clone(),
+            ),
+            // Two networks become one.
+            (relaunched(&member("other"), "new"), network.clone()),
+            (joining, network),
+        ]
+        .iter()
+        .enumerate()
+        {
+            assert_eq!(compare(one, other), Some(Ordering::Equal), "{case}");
+        }
+    }
+
+    #[test]
+    fn a_standing_from_before_a_revocation_decides_nothing() {
+        let network = revoked(member("old"), "new", 100);
+        assert_eq!(compare(&member("old"), &network), None);
+    }
+}
