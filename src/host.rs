@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 use weft_api::Cidr;
 use weft_net::Netlink;
+use weft_net::attach::OtherLink;
 use weft_net::bridge::{self, BridgeConfig};
 use weft_net::busy_resources::retry_while_busy;
 use weft_net::fdb;
@@ -342,6 +343,11 @@ impl Host {
     /// The host-side interfaces of live containers, which are recreated if deleted.
     pub(crate) fn kept_ports(&self) -> watch::Receiver<BTreeSet<String>> {
         self.upkeep.kept()
+    }
+
+    /// Containers' interfaces to other networks, by the containers' ports, if they have changed since the last call.
+    pub(crate) fn changed_other_links(&mut self) -> Option<BTreeMap<String, Vec<OtherLink>>> {
+        self.upkeep.changed_other_links()
     }
 
     /// Preserves the container interfaces that are bound to these ports.

@@ -2,13 +2,15 @@
 //!
 //! [`types`] has the requests and responses, [`report`] the large response behind `weft status` and `weft report`,
 //! [`survey`] the status of all hosts, [`policy`] network policies, [`gateway`] gateways, [`service`] services,
-//! [`restart`] the state restored to restarted containers, and [`routes`] the paths. The server is in the root package.
+//! [`bypass`] the ways round policies, [`restart`] the state restored to
+//! restarted containers, and [`routes`] the paths. The server is in the root package.
 //! The client is `client`, behind the feature of that name, so that crates that only need the types open no sockets.
 //!
 //! Invariant: nothing outside this crate and `wire` is serialized; the state machines' own types are converted to these
 //! by hand at the boundary.
 #![forbid(unsafe_code)]
 
+pub mod bypass;
 mod cidr;
 #[cfg(feature = "client")]
 pub mod client;

@@ -45,6 +45,8 @@ pub const POLICY: &str = "/policies/{policy}";
 pub const POLICIES_TEST: &str = "/policies/test";
 /// `GET`: [`DeniedTraffic`].
 pub const POLICIES_DENIED: &str = "/policies/denied";
+/// `GET`: [`Bypasses`](crate::bypass::Bypasses).
+pub const BYPASSES: &str = "/bypasses";
 /// `PUT` with [`SetLabels`]: [`FormerLabels`], when the container's policies are in force.
 pub const LABELS: &str = "/labels/{container}";
 /// `GET`: [`Gateways`].

@@ -3,19 +3,21 @@
 pub(crate) mod documents;
 mod manifests;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::{Context, ensure};
 use serde::Serialize;
+use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::policy::{
     ApplyPolicies, DeniedBy, DeniedFlow, PolicyInfo, Source, TestPolicies, TestedPolicies,
 };
 
-use weft_policy::{Policy, PolicyId};
+use weft_policy::{Direction, Policy, PolicyId};
 
 use crate::args::policy::{ApplyPolicyArgs, PolicyCommand, TestPolicyArgs};
 use crate::caller::{Caller, Done};
-use crate::output::{joined, table};
+use crate::output::{joined, lines, table};
 use crate::ping::addresses;
 
 impl Caller {
@@ -71,6 +73,9 @@ impl Caller {
             let note = format!("{} selects no container at present", policy.name);
             self.output.note(&note);
         }
+        // The policies are applied, whatever becomes of this.
+        let bypasses = self.client.bypasses().await.unwrap_or_default();
+        self.explain(&bypass_notes(&bypasses, &policies, &applied.policies));
         self.show(&applied.policies, |all| list(all))
     }
 
@@ -80,24 +85,40 @@ impl Caller {
             from: IpAddr,
             to: IpAddr,
             denied: Vec<DeniedBy>,
+            #[serde(skip_serializing_if = "Vec::is_empty")]
+            bypasses: Vec<Bypass>,
         }
         let report = self.client.status().await?;
         let from = addresses(&report, &args.from)?;
         let to = addresses(&report, &args.to.target)?;
+        let all = self.client.bypasses().await?;
         let mut tested = Vec::new();
         for from in from {
             for &to in to.iter().filter(|to| to.is_ipv4() == from.is_ipv4()) {
                 let port = args.to.port.clone();
                 let request = TestPolicies { from, to, port };
                 let TestedPolicies { denied } = self.client.test_policies(&request).await?;
-                tested.push(Tested { from, to, denied });
+                let bypasses = denied.iter().filter_map(|by| bypass(&all, by, &request));
+                let bypasses = bypasses.collect();
+                tested.push(Tested {
+                    from,
+                    to,
+                    denied,
+                    bypasses,
+                });
             }
         }
         let is_denied = tested.iter().any(|one| !one.denied.is_empty());
         self.show(&tested, |tested| {
             let line = |one: &Tested| {
-                let Tested { from, to, denied } = one;
-                format!("{from} to {to}: {}\n", verdict(denied))
+                let Tested {
+                    from,
+                    to,
+                    denied,
+                    bypasses,
+                } = one;
+                let buts = lines(bypasses.iter().map(|bypass| format!("  but {bypass}")));
+                format!("{from} to {to}: {}\n{buts}", verdict(denied))
             };
             tested.iter().map(line).collect()
         })?;
@@ -106,8 +127,47 @@ impl Caller {
     }
 }
 
+/// How many containers with a way round their policies are named.
+const MAX_BYPASSES: usize = 8;
 /// How many of a policy's selected addresses are shown.
 const SHOWN: usize = 4;
+
+/// Notes on the containers that these policies select, and that have a way round them.
+fn bypass_notes(all: &Bypasses, policies: &[Policy], applied: &[PolicyInfo]) -> Vec<String> {
+    let restricts_egress = policies.iter().filter(|p| p.restricts(Direction::Egress));
+    let restricts_egress: BTreeSet<String> = restricts_egress.map(|p| p.id.to_string()).collect();
+    let note = |bypass: &Bypass| {
+        let selects = |policy: &&PolicyInfo| {
+            bypass
+                .addresses
+                .iter()
+                .any(|a| policy.containers.contains(a))
+        };
+        let egress = applied
+            .iter()
+            .filter(selects)
+            .map(|policy| restricts_egress.contains(&policy.name));
+        Some(bypass.round(egress.max()?)?.to_string())
+    };
+    let mut notes: Vec<String> = all.containers.iter().filter_map(note).collect();
+    if notes.len() > MAX_BYPASSES {
+        let more = notes.split_off(MAX_BYPASSES).len();
+        notes.push(format!(
+            "so do {more} more: `weft check` names those of each host"
+        ));
+    }
+    notes
+}
+
+/// The way round the policies of the end that denies a connection, if it has one.
+pub(crate) fn bypass(all: &Bypasses, by: &DeniedBy, tested: &TestPolicies) -> Option<Bypass> {
+    let egress = by.direction == Direction::Egress.label();
+    let end = if egress { tested.from } else { tested.to };
+    let mut containers = all.containers.iter();
+    containers
+        .find(|one| one.addresses.contains(&end))?
+        .round(egress)
+}
 
 fn list(policies: &[PolicyInfo]) -> String {
     let row = |policy: &PolicyInfo| {

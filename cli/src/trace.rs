@@ -6,6 +6,7 @@
 //!
 //! Finally the sender connects from its own network namespace, so that anything that blocks it shows up.
 
+use std::collections::BTreeMap;
 use std::convert::identity;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use serde::Serialize;
-use weft_api::policy::{DeniedBy, TestPolicies};
+use weft_api::policy::TestPolicies;
 use weft_api::report::Reach;
 use weft_api::survey::Place;
 use weft_api::{Client, Report};
@@ -24,7 +25,7 @@ use weft_plugin::{Container, Target};
 
 use crate::args::policy::Destination;
 use crate::ping::{addresses, container, ms, nobody, unknown};
-use crate::policy::verdict;
+use crate::policy::{bypass, verdict};
 use crate::with_causes;
 
 /// What was found out on one host.
@@ -115,7 +116,7 @@ pub(crate) async fn trace(client: &Client, from: &str, to: &Destination) -> anyh
         to: other,
         port: to.port.clone(),
     };
-    let denied = client.test_policies(&request).await?.denied;
+    let denied = denials(client, &request).await?;
     if !policies(&mut trace, &us, &denied, "egress") {
         return Ok(trace);
     }
@@ -155,7 +156,7 @@ fn way_out(ns: &NetNs, own: &[IpAddr], to: IpAddr) -> Result<(), String> {
 async fn follow(
     trace: &mut Trace,
     report: &Report,
-    (place, denied): (&Place, &[DeniedBy]),
+    (place, denied): (&Place, &Denials),
     (ns, to): (&NetNs, &Destination),
 ) {
     let (us, host, other) = (&report.router.nickname, &place.nickname, place.address);
@@ -180,11 +181,28 @@ async fn follow(
     }
 }
 
+/// What denies a connection and what goes round that, by the direction of the policies.
+type Denials = BTreeMap<String, String>;
+
+async fn denials(client: &Client, request: &TestPolicies) -> anyhow::Result<Denials> {
+    let denied = client.test_policies(request).await?.denied;
+    let bypasses = client.bypasses().await?;
+    let denials = denied.iter().map(|by| {
+        let verdict = verdict(std::slice::from_ref(by));
+        let why = match bypass(&bypasses, by, request) {
+            Some(bypass) => format!("{verdict} on weft's network, but {bypass}"),
+            None => verdict,
+        };
+        (by.direction.clone(), why)
+    });
+    Ok(denials.collect())
+}
+
 /// Adds what one end's policies say.
-fn policies(trace: &mut Trace, host: &str, denied: &[DeniedBy], direction: &str) -> bool {
-    match denied.iter().find(|by| by.direction == direction) {
+fn policies(trace: &mut Trace, host: &str, denied: &Denials, direction: &str) -> bool {
+    match denied.get(direction) {
         None => trace.add(host, true, format!("no {direction} policy denies it")),
-        Some(by) => trace.add(host, false, verdict(std::slice::from_ref(by))),
+        Some(why) => trace.add(host, false, why),
     }
 }
 

@@ -14,6 +14,7 @@
 
 pub mod by_engine;
 mod error;
+mod other_links;
 mod record;
 pub(crate) mod restore;
 
@@ -28,6 +29,9 @@ use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 use tokio::sync::Mutex;
 use tracing::warn;
 use weft_wire::MacAddr;
+
+pub use other_links::OtherLink;
+pub(crate) use other_links::other_links;
 use weft_wire::frame::ETHERNET_HEADER;
 
 use crate::addresses::Route;

@@ -196,6 +196,11 @@ impl Policy {
         Direction::ALL.iter().any(|way| self.spec.isolates(*way))
     }
 
+    /// Whether it isolates the containers that it selects in this direction.
+    pub fn restricts(&self, direction: Direction) -> bool {
+        self.spec.isolates(direction)
+    }
+
     /// Whether it selects a container with these labels.
     pub fn selects(&self, labels: &Labels) -> bool {
         self.id.namespace() == namespace(labels) && self.spec.pod_selector.matches(labels)

@@ -14,6 +14,7 @@ use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
+use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::{ContainerId, policy as api, routes};
 use weft_net::ruleset;
 use weft_policy::{
@@ -38,6 +39,7 @@ pub(super) fn routes() -> Router<Node> {
             routes::POLICIES_DENIED,
             get(denied_traffic).delete(remove_denied),
         )
+        .route(routes::BYPASSES, get(bypasses))
         .route(routes::LABELS, put(set_labels))
 }
 
@@ -60,6 +62,17 @@ async fn policies(State(node): State<Node>) -> Answer<Json<api::Policies>> {
     let look = |view: &PolicyView| api::Policies {
         policies: infos(view, &view.policies),
         trouble: view.trouble.clone(),
+    };
+    node.examine(Request::Policies, look).await.map(Json)
+}
+
+async fn bypasses(State(node): State<Node>) -> Answer<Json<Bypasses>> {
+    let look = |view: &PolicyView| {
+        let bypass = |one: &Container| Bypass::of(&one.addresses, one.labels.as_ref()?);
+        let mut all = Bypasses::default();
+        all.containers
+            .extend(view.containers.iter().filter_map(bypass));
+        all
     };
     node.examine(Request::Policies, look).await.map(Json)
 }

@@ -141,6 +141,7 @@ impl Node {
 
     /// Processes ports added or removed since the last call, so that a container's exit is noticed within a second.
     pub(super) fn follow_ports(&mut self, now: Instant) {
+        self.follow_other_links();
         if let Some(ports) = self.ports.news() {
             self.keep_bindings_at(&ports, now);
             if self.config.mesh.big_tcp && ports.big_tcp != self.mesh.big_tcp_ports {

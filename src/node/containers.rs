@@ -5,16 +5,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use weft_api::ContainerId;
+use weft_api::bypass::{Bypass, OTHER_NETWORKS_LABEL, OtherNetwork};
 use weft_api::policy::{FormerLabels, SetLabels};
+use weft_api::{Cidr, ContainerId};
 use weft_gossip::{ContainerEntry, Entry};
-use weft_policy::Container;
+use weft_net::attach::OtherLink;
+use weft_policy::{Container, Direction, Labels};
 use weft_wire::PeerName;
 
 use super::Node;
 use super::labels::KnownLabels;
 use super::shared::Published;
-use crate::state::State;
+use crate::state::{BindingState, State};
 
 /// How many containers are named in warnings of one kind.
 const MAX_WARNINGS: usize = 8;
@@ -25,6 +27,8 @@ pub(crate) struct Containers {
     pub(super) labels: KnownLabels,
     /// The containers that other peers publish.
     others: BTreeMap<(PeerName, String), ContainerEntry>,
+    /// The interfaces of local containers to networks that are not weft's, by the containers' ports.
+    other_links: BTreeMap<String, Vec<OtherLink>>,
     published: Published,
     /// Whatever rests on containers or shared objects has to be updated.
     pub(super) has_changed: bool,
@@ -36,6 +40,7 @@ impl Containers {
         Self {
             labels: KnownLabels::at_start(state, Instant::now()),
             others: BTreeMap::new(),
+            other_links: BTreeMap::new(),
             published: Published::default(),
             // Rules may be left over for things that disappeared while no router ran.
             has_changed: true,
@@ -83,6 +88,51 @@ impl Node {
         warnings.take(MAX_WARNINGS).collect()
     }
 
+    /// Warnings about local containers that have a way round their policies.
+    pub(super) fn bypass_warnings(&self) -> Vec<String> {
+        let bindings = self.persisted.state.bindings.iter();
+        let warnings = bindings.filter_map(|binding| {
+            self.containers.other_links.get(&binding.port)?;
+            let labels = &self.own_labels(binding)?;
+            let selecting = self
+                .policies
+                .all()
+                .filter(|policy| policy.isolates() && policy.selects(labels));
+            let egress = selecting.map(|policy| policy.restricts(Direction::Egress));
+            Some(
+                Bypass::of(&binding.addresses, labels)?
+                    .round(egress.max()?)?
+                    .to_string(),
+            )
+        });
+        warnings.take(MAX_WARNINGS).collect()
+    }
+
+    /// Takes note of the other networks that local containers have joined or left.
+    pub(super) fn follow_other_links(&mut self) {
+        if let Some(links) = self.host.changed_other_links() {
+            self.containers.other_links = links;
+            self.containers.has_changed |= self.policies.has_any();
+        }
+    }
+
+    /// The labels of a local container, with the one for its other networks.
+    fn own_labels(&self, binding: &BindingState) -> Option<Labels> {
+        let mut labels = self.containers.labels.of(&binding.container)?;
+        // An image has no say in it.
+        labels.remove(OTHER_NETWORKS_LABEL);
+        if let Some(links) = self.containers.other_links.get(&binding.port) {
+            let network = |link: &OtherLink| {
+                let (addr, prefix) = link.address;
+                OtherNetwork::new(link.network.clone(), Cidr::of(addr, prefix))
+            };
+            let networks: Vec<OtherNetwork> = links.iter().map(network).collect();
+            let json = serde_json::to_string(&networks).unwrap_or_default();
+            labels.insert(OTHER_NETWORKS_LABEL.to_owned(), json);
+        }
+        Some(labels)
+    }
+
     /// Updates the labels of a local container; returns its previous operator labels.
     pub(super) fn set_labels(&mut self, container: &ContainerId, told: SetLabels) -> FormerLabels {
         let operator = self.containers.labels.of_operator(container.as_str());
@@ -128,16 +178,12 @@ impl Node {
 
     /// The containers of this host and of the peers that `counts` accepts.
     pub(super) fn containers_of(&self, counts: impl Fn(PeerName) -> bool) -> Vec<Container> {
-        let own = self
-            .persisted
-            .state
-            .bindings
-            .iter()
-            .map(|binding| Container {
-                labels: self.containers.labels.of(&binding.container),
-                addresses: binding.addresses.clone(),
-                port: Some(binding.port.clone()),
-            });
+        let own = self.persisted.state.bindings.iter();
+        let own = own.map(|binding| Container {
+            labels: self.own_labels(binding),
+            addresses: binding.addresses.clone(),
+            port: Some(binding.port.clone()),
+        });
         let others = self.containers.others.iter();
         let others = others.filter(|((peer, _), _)| counts(*peer));
         let others = others.map(|(_, entry)| Container {
@@ -162,6 +208,7 @@ impl Node {
     /// Publishes the data about local containers that selectors need; nothing if there are no selectors.
     pub(super) fn publish_containers(&mut self, now: Instant) {
         let mut keys = weft_policy::label_keys(self.policies.all().map(AsRef::as_ref));
+        keys.extend(self.policies.has_any().then_some(OTHER_NETWORKS_LABEL));
         keys.extend(self.gateways.label_keys());
         keys.extend(self.services.label_keys());
         // A gateway for all containers asks for no label, but for their addresses.
@@ -178,7 +225,7 @@ impl Node {
     fn own_containers(&self, keys: &BTreeSet<&str>) -> BTreeMap<String, ContainerEntry> {
         let mut containers: BTreeMap<String, ContainerEntry> = BTreeMap::new();
         for binding in &self.persisted.state.bindings {
-            let Some(mut labels) = self.containers.labels.of(&binding.container) else {
+            let Some(mut labels) = self.own_labels(binding) else {
                 continue;
             };
             labels.retain(|key, _| keys.contains(key.as_str()));

@@ -315,6 +315,7 @@ impl Node {
         let mut warnings: Vec<String> = self.host.warnings().collect();
         warnings.extend(self.policies.trouble());
         warnings.extend(self.label_warnings());
+        warnings.extend(self.bypass_warnings());
         warnings.extend(self.cluster.warnings());
         warnings.extend(self.gateway_warnings());
         warnings.extend(self.service_warnings());

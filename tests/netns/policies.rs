@@ -246,3 +246,40 @@ fn labels_stay_until_an_attach_replaces_them_and_says_so() {
     assert!(notes.contains("no longer select netns:"), "{notes}");
     selects("0");
 }
+
+#[test]
+fn every_host_names_a_second_network_that_goes_round_a_policy() {
+    if !possible() {
+        return;
+    }
+    let (lab, _) = lab("policy-bypass");
+    let plug = "ip link add side0 type bridge && ip link add side1 type veth peer name eth1 netns c4 && ip link set side1 master side0 && ip -n c4 address add 172.19.0.2/16 dev eth1 && ip -n c4 link set eth1 up";
+    lab.ok("host2", &["sh", "-c", plug]);
+    let other = "also has 172.19.0.2/16 on side0";
+    let says = |host: &str, line: &str| {
+        let printed = lab
+            .exec(host, &["sh", "-c", &format!("{line} 2>&1")])
+            .printed;
+        (printed.contains(other), printed)
+    };
+    let db = r#"echo '{ "metadata": { "name": "db" }, "spec": { "podSelector": { "matchLabels": { "role": "db" } } } }' | weft policy apply -"#;
+    eventually("the other network is named", SOON, || {
+        let (is_named, printed) = says("host1", db);
+        ensure(is_named, printed)
+    });
+    for (host, line, expected) in [
+        ("host1", "weft policy test c1 c4:80", true),
+        ("host1", "weft trace c1 c4:80", true),
+        ("host2", "weft status", true),
+        ("host1", "weft policy test c1 c2:80", false),
+        ("host1", "weft policy test c4 c1:80", false),
+    ] {
+        let (is_named, printed) = says(host, line);
+        assert_eq!(is_named, expected, "{line}: {printed}");
+    }
+    lab.ok("host2", &["ip", "link", "delete", "side1"]);
+    eventually("the warning ends with that network", SOON, || {
+        let (is_named, printed) = says("host2", "weft status");
+        ensure(!is_named, printed)
+    });
+}

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use hyper::Method;
 
 use super::{Called, Client, Waits, emit, parse, unless_older};
+use crate::bypass::Bypasses;
 use crate::policy::{
     AppliedPolicies, ApplyPolicies, DeniedTraffic, FormerLabels, Policies, SetLabels, TestPolicies,
     TestedPolicies, selectable,
@@ -36,6 +37,11 @@ impl Client {
     /// The traffic that policies recently denied on this host.
     pub async fn denied_traffic(&self) -> Called<DeniedTraffic> {
         self.get(routes::POLICIES_DENIED).await
+    }
+
+    /// The containers that have networks on which no policy applies; none if the router does not look for them.
+    pub async fn bypasses(&self) -> Called<Bypasses> {
+        unless_older(self.get(routes::BYPASSES).await)
     }
 
     /// Updates a container's engine labels and operator labels, where given, and waits until its policies are in force.

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -23,7 +24,7 @@ use super::DesiredState;
 use super::repair_backoff::RepairBackoff;
 use crate::Netlink;
 use crate::attach::restore::{Place, Restored, remove_lost, restore};
-use crate::attach::{AttachError, AttachSpec, attach};
+use crate::attach::{AttachError, AttachSpec, OtherLink, attach, other_links};
 use crate::links::{group_at, group_of, name_of, note_at, peer_of};
 use crate::netlink::attribute;
 use crate::netns::NetNs;
@@ -71,6 +72,10 @@ struct Known {
     namespace: Option<Namespace>,
     /// The interface as it was when nothing was missing; `None` if weft did not make it.
     whole: Option<Restored>,
+    /// When its link was first seen.
+    appeared: Instant,
+    /// Its interfaces to other networks, as of the last check.
+    other_links: Vec<OtherLink>,
     /// Since when its link is missing.
     missing: Option<Instant>,
     trouble: Option<String>,
@@ -99,6 +104,8 @@ pub(super) struct Containers {
     /// The ports that are there, or will be again.
     pub(super) kept: watch::Sender<BTreeSet<String>>,
     pub(super) trouble: watch::Sender<Vec<String>>,
+    /// The interfaces to other networks, by the ports of the containers that have any.
+    pub(super) other_links: watch::Sender<BTreeMap<String, Vec<OtherLink>>>,
     known: BTreeMap<String, Known>,
     repair_backoff: RepairBackoff,
 }
@@ -115,6 +122,7 @@ impl Containers {
             bound,
             kept: watch::Sender::default(),
             trouble: watch::Sender::default(),
+            other_links: watch::Sender::default(),
             known: BTreeMap::new(),
             repair_backoff: RepairBackoff::default(),
         }
@@ -124,8 +132,16 @@ impl Containers {
         loop {
             let ports = self.ports.borrow_and_update().clone();
             self.take_in(&ports);
-            for port in self.due() {
-                self.look(&port).await;
+            let due = self.due();
+            for port in &due {
+                self.look(port).await;
+            }
+            for port in due
+                .into_iter()
+                .chain(self.starting())
+                .collect::<BTreeSet<_>>()
+            {
+                self.find_other_links(&port).await;
             }
             let missing = self
                 .known
@@ -153,6 +169,8 @@ impl Containers {
                 looked: (now, port.turns),
                 namespace: None,
                 whole: None,
+                appeared: now,
+                other_links: Vec::new(),
                 missing: None,
                 trouble: None,
             });
@@ -179,6 +197,28 @@ impl Containers {
         due.sort_unstable();
         due.truncate(AT_ONCE);
         due.into_iter().map(|(_, _, name)| name.clone()).collect()
+    }
+
+    /// Containers that have just started, to which their engine may still be adding interfaces.
+    fn starting(&self) -> Vec<String> {
+        let is_starting = |known: &Known| STARTING.contains(&known.appeared.elapsed());
+        let starting = self
+            .known
+            .iter()
+            .filter(|(_, known)| known.missing.is_none() && is_starting(known));
+        starting
+            .take(AT_ONCE)
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    async fn find_other_links(&mut self, name: &str) {
+        let Some(ns) = self.namespace(name).await else {
+            return;
+        };
+        if let (Ok(links), Some(known)) = (other_links(&ns).await, self.known.get_mut(name)) {
+            known.other_links = links;
+        }
     }
 
     async fn look(&mut self, name: &str) {
@@ -297,6 +337,10 @@ impl Containers {
         let whole = self.known.iter().filter(|(_, known)| known.whole.is_some());
         let kept: BTreeSet<String> = whole.map(|(name, _)| name.clone()).collect();
         send_if_new(&self.kept, kept);
+        let known = self.known.iter();
+        let with_others = known.filter(|(_, known)| !known.other_links.is_empty());
+        let links = with_others.map(|(name, known)| (name.clone(), known.other_links.clone()));
+        send_if_new(&self.other_links, links.collect());
         let trouble = self
             .known
             .values()
@@ -322,6 +366,8 @@ impl Known {
 const EVERY: Duration = Duration::from_secs(1);
 /// The shortest time between two checks of a container whose link has not changed.
 const REST: Duration = Duration::from_secs(2);
+/// The age at which a container is searched for other networks in every round; earlier, that would delay its start.
+const STARTING: Range<Duration> = Duration::from_millis(500)..Duration::from_secs(3);
 /// The most containers that are checked in one round: a check takes a millisecond or two.
 const AT_ONCE: usize = 8;
 /// How long the router may still list a detached container after its interface is gone.

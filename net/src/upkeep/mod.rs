@@ -34,6 +34,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 use weft_wire::MacAddr;
 
+use crate::attach::OtherLink;
 use crate::bridge::{
     BridgeConfig, BridgeError, add_address, enslave_tap, ensure_bridge, open_port,
     set_container_port, set_router_port,
@@ -92,6 +93,7 @@ pub struct Upkeep {
     /// See [`Self::count_on`] and [`Self::kept`].
     bound: watch::Sender<BTreeSet<String>>,
     kept: watch::Receiver<BTreeSet<String>>,
+    other_links: watch::Receiver<BTreeMap<String, Vec<OtherLink>>>,
     _tasks: JoinSet<()>,
 }
 
@@ -105,6 +107,7 @@ impl Upkeep {
         let (bound, counted) = watch::channel(BTreeSet::new());
         let containers = Containers::new(Netlink::new()?, ports, counted);
         let (kept, inside) = (containers.kept.subscribe(), containers.trouble.subscribe());
+        let other_links = containers.other_links.subscribe();
         let reconciler = Reconciler {
             netlink: Netlink::new()?,
             joints,
@@ -124,6 +127,7 @@ impl Upkeep {
             inside,
             bound,
             kept,
+            other_links,
             _tasks: tasks,
         })
     }
@@ -143,6 +147,12 @@ impl Upkeep {
     /// Keeps the links of the containers behind these ports, recreating them if they are deleted.
     pub fn count_on(&self, ports: BTreeSet<String>) {
         self.bound.send_replace(ports);
+    }
+
+    /// Containers' interfaces to other networks, by the containers' ports, if they have changed since the last call.
+    pub fn changed_other_links(&mut self) -> Option<BTreeMap<String, Vec<OtherLink>>> {
+        let links = self.other_links.borrow_and_update();
+        links.has_changed().then(|| links.clone())
     }
 
     /// The ports of containers that are there, or that will be there again in a moment.
