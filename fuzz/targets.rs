@@ -473,6 +473,7 @@ pub fn query(data: &[u8]) {
         table: &table,
         domain: &domain,
         ttl: 1,
+        client: None,
     };
     let mut rng = ChaCha20Rng::seed_from_u64(1);
     for transport in [Transport::Udp, Transport::Tcp] {

@@ -2,7 +2,7 @@
 //!
 //! [`types`] has the requests and responses, [`report`] the large response behind `weft status` and `weft report`,
 //! [`survey`] the status of all hosts, [`policy`] network policies, [`gateway`] gateways, [`service`] services,
-//! [`bypass`] the ways round policies, [`restart`] the state restored to
+//! [`bypass`] the ways round policies, [`project`] the names of Compose projects, [`restart`] the state restored to
 //! restarted containers, and [`routes`] the paths. The server is in the root package.
 //! The client is `client`, behind the feature of that name, so that crates that only need the types open no sockets.
 //!
@@ -16,6 +16,7 @@ mod cidr;
 pub mod client;
 pub mod gateway;
 pub mod policy;
+pub mod project;
 pub mod report;
 pub mod restart;
 pub mod routes;

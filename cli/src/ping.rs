@@ -7,6 +7,7 @@
 //! The container itself is probed, with a unicast poll from this host's bridge, so the reply travels the same path as
 //! frames between containers.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use anyhow::{Context, anyhow, bail};
 use serde::Serialize;
 use tokio::time::timeout;
 use weft_api::Client;
+use weft_api::project::Claim;
 use weft_api::report::{Connection, ConnectionState, Overlay, Peer, Reach, Report};
 use weft_api::survey::Place;
 use weft_net::Netlink;
@@ -146,6 +148,47 @@ pub(crate) fn addresses(report: &Report, target: &str) -> anyhow::Result<Vec<IpA
             bail!("{target} is a host: name a container, or its address")
         }
         None => Err(unknown(target)),
+    }
+}
+
+/// The addresses of a container, by the name or address that the container at `client` uses for it.
+///
+/// # Errors
+/// As [`addresses`]; or the client's Compose project has the name, but no container with it runs.
+pub(crate) fn addresses_for(
+    report: &Report,
+    client: &[IpAddr],
+    target: &str,
+) -> anyhow::Result<Vec<IpAddr>> {
+    let Some(dns) = &report.dns else {
+        return addresses(report, target);
+    };
+    let domain = dns.domain.trim_end_matches('.');
+    let claims = dns.entries.iter();
+    let claims: BTreeSet<Claim> = claims
+        .filter_map(|entry| Claim::parse(&entry.name, domain))
+        .collect();
+    let own = dns
+        .entries
+        .iter()
+        .filter(|entry| client.contains(&entry.address));
+    let own: Vec<&str> = own.map(|entry| entry.name.trim_end_matches('.')).collect();
+    let is_own = |claim: &&Claim| own.contains(&claim.qualified(domain).as_str());
+    let name = target.trim_end_matches('.').to_lowercase();
+    let name = name.strip_suffix(&format!(".{domain}")).unwrap_or(&name);
+    let claim = claims.iter().find(is_own).map(|own| Claim {
+        project: own.project.clone(),
+        name: name.to_owned(),
+    });
+    match claim.filter(|claim| claims.contains(claim)) {
+        None => addresses(report, target),
+        Some(claim) => addresses(report, &claim.qualified(domain)).map_err(|_| {
+            let project = claim.project;
+            Missing(format!(
+                "{target} of the project {project} is not running on weft's network: start it"
+            ))
+            .into()
+        }),
     }
 }
 

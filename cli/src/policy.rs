@@ -18,7 +18,7 @@ use weft_policy::{Direction, Policy, PolicyId};
 use crate::args::policy::{ApplyPolicyArgs, PolicyCommand, TestPolicyArgs};
 use crate::caller::{Caller, Done};
 use crate::output::{joined, lines, table};
-use crate::ping::addresses;
+use crate::ping::{addresses, addresses_for};
 
 impl Caller {
     pub(crate) async fn policy(&mut self, what: PolicyCommand) -> Done {
@@ -90,7 +90,7 @@ impl Caller {
         }
         let report = self.client.status().await?;
         let from = addresses(&report, &args.from)?;
-        let to = addresses(&report, &args.to.target)?;
+        let to = addresses_for(&report, &from, &args.to.target)?;
         let all = self.client.bypasses().await?;
         let mut tested = Vec::new();
         for from in from {

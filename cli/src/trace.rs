@@ -24,7 +24,7 @@ use weft_plugin::docker::Docker;
 use weft_plugin::{Container, Target};
 
 use crate::args::policy::Destination;
-use crate::ping::{addresses, container, ms, nobody, unknown};
+use crate::ping::{addresses, addresses_for, container, ms, nobody, unknown};
 use crate::policy::{bypass, verdict};
 use crate::with_causes;
 
@@ -93,7 +93,7 @@ pub(crate) async fn trace(client: &Client, from: &str, to: &Destination) -> anyh
     let all = all.iter().flat_map(|view| &view.addresses);
     let is_held = |addr: &IpAddr| report.holders().any(|holder| holder.cidr.addr() == *addr);
     let has: Vec<IpAddr> = all.map(|(addr, _)| *addr).filter(is_held).collect();
-    let target = addresses(&report, &to.target)?;
+    let target = addresses_for(&report, &has, &to.target)?;
     let pairs = has
         .iter()
         .flat_map(|own| target.iter().map(move |other| (*own, *other)));

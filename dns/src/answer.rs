@@ -12,7 +12,7 @@ use rand_core::Rng;
 use crate::labels::{LOCALHOST, Labels};
 use crate::query::{Header, PLAIN_UDP, Query, QueryError, class, flag, kind};
 use crate::reply::{Code, Data, Reply};
-use crate::{Domain, Name, NameTable};
+use crate::{Client, Domain, Name, NameTable};
 
 /// The transport of a query, which limits the size of its reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +32,8 @@ pub struct View<'a> {
     pub domain: &'a Domain,
     /// How long a client may cache an answer, in seconds; also applies to NXDOMAIN.
     pub ttl: u32,
+    /// The client, if its Compose project may decide what a name means.
+    pub client: Option<&'a Client>,
 }
 
 /// What to do with a query.
@@ -46,6 +48,8 @@ pub enum Answer {
     },
     /// Ask an upstream server.
     Forward,
+    /// Ask again in a moment: the answer depends on the client's project, which is not known yet.
+    Wait,
     /// Not a query: stay silent, since a reply could start a loop.
     Ignore,
 }
@@ -80,6 +84,13 @@ pub fn answer(
         Err(QueryError::Operation(header)) => return rejection(header, Code::NotImp),
         Err(QueryError::Malformed(header)) => return rejection(header, Code::FormErr),
     };
+    let must_wait = |client: &Client| match place(query.name, query.kind, view) {
+        Some(Place::Inside(Some(name))) => client.must_wait(&name),
+        Some(_) | None => false,
+    };
+    if view.client.is_some_and(must_wait) {
+        return Answer::Wait;
+    }
     let Some(finding) = find(&query, view, is_elsewhere) else {
         return Answer::Forward;
     };
@@ -162,11 +173,15 @@ fn find(
         Place::Apex if kind == kind::ANY => Finding::Any,
         Place::Apex => Finding::NoData,
         Place::Inside(None) => Finding::NoName,
-        Place::Inside(Some(name)) => match view.table.lookup(&name) {
-            found if !found.is_empty() => of_type(kind, nearest(found, is_elsewhere)),
-            _ if view.table.exists(&name) => Finding::NoData,
-            _ => Finding::NoName,
-        },
+        Place::Inside(Some(name)) => {
+            let own = view.client.and_then(|c| c.lookup(&name, view.table));
+            let exists = own.is_none() && view.table.exists(&name);
+            match own.unwrap_or_else(|| view.table.lookup(&name)) {
+                found if !found.is_empty() => of_type(kind, nearest(found, is_elsewhere)),
+                _ if exists => Finding::NoData,
+                _ => Finding::NoName,
+            }
+        }
         Place::Localhost => of_type(
             kind,
             vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
@@ -404,6 +419,46 @@ mod tests {
     }
 
     #[test]
+    fn only_the_clients_project_answers_for_a_name_that_it_has() {
+        let mut table = NameTable::new(peer());
+        for (text, last) in [("db", 1), ("db.prod", 1), ("db", 2), ("db.shop", 2)] {
+            let name = name(&format!("{text}.weft.local"));
+            table.add_own(name, "c", [10, 32, 0, last].into()).unwrap();
+        }
+        let ask = |client: Client, text: &str| {
+            let view = View {
+                table: &table,
+                domain: &domain(),
+                ttl: 1,
+                client: Some(&client),
+            };
+            let query = bytes(&question(text, RecordType::A));
+            let mut rng = ChaCha20Rng::seed_from_u64(1);
+            match answer(&query, Transport::Udp, &view, |_| false, &mut rng) {
+                Answer::Reply { bytes, verdict } => {
+                    Some((verdict, addresses_in(&Message::from_vec(&bytes).unwrap())))
+                }
+                Answer::Forward | Answer::Wait | Answer::Ignore => None,
+            }
+        };
+        let db = || std::sync::Arc::new(BTreeSet::from([name("db")]));
+        let of = |project: &str, names| Client::Member {
+            project: project.to_owned(),
+            names,
+        };
+        let prod = Some((Verdict::Found, set(["10.32.0.1"])));
+        assert_eq!(ask(of("prod", db()), "db."), prod);
+        assert_eq!(ask(of("prod", Default::default()), "db."), prod);
+        let stopped = ask(of("test", db()), "db.weft.local.");
+        assert_eq!(stopped, Some((Verdict::NoName, set([]))));
+        assert_eq!(ask(of("test", db()), "db.prod.weft.local."), prod);
+        let all = Some((Verdict::Found, set(["10.32.0.1", "10.32.0.2"])));
+        assert_eq!(ask(of("without", Default::default()), "db."), all);
+        assert_eq!(ask(Client::Pending(db()), "db."), None);
+        assert_eq!(ask(Client::Pending(db()), "db.prod.weft.local."), prod);
+    }
+
+    #[test]
     fn addresses_in_other_networks_are_given_only_if_there_are_no_others() {
         let near = |name: &str, kind, elsewhere: &[&str]| {
             let elsewhere: Vec<IpAddr> = elsewhere.iter().map(|a| a.parse().unwrap()).collect();
@@ -411,7 +466,7 @@ mod tests {
             let is_elsewhere = |addr| elsewhere.contains(&addr);
             match run_near(&query, Transport::Udp, 1, is_elsewhere) {
                 Answer::Reply { bytes, .. } => addresses_in(&Message::from_vec(&bytes).unwrap()),
-                Answer::Forward | Answer::Ignore => panic!("no reply"),
+                Answer::Forward | Answer::Wait | Answer::Ignore => panic!("no reply"),
             }
         };
         let web = ["10.32.0.1", "10.32.0.2", "fd00::1"];
@@ -682,6 +737,7 @@ mod tests {
             table: &table,
             domain: &domain(),
             ttl: 1,
+            client: None,
         };
         let query = bytes(&question("many.weft.local.", RecordType::A));
         let mut rng = ChaCha20Rng::seed_from_u64(1);
@@ -712,6 +768,7 @@ mod tests {
             table: &table,
             domain: &domain,
             ttl: 1,
+            client: None,
         };
         let mut rng = ChaCha20Rng::seed_from_u64(1);
         for (kind, answers) in [(RecordType::A, 1), (RecordType::AAAA, 0)] {
@@ -797,6 +854,7 @@ mod tests {
             Answer::Forward => {
                 prop_assert!(failed.is_some_and(|bytes| Message::from_vec(&bytes).is_ok()))
             }
+            Answer::Wait => prop_assert!(false, "no client is pending"),
             Answer::Ignore => prop_assert!(query.len() < 12 || query[2] & 0x80 != 0),
         }
         Ok(())
@@ -813,7 +871,7 @@ mod tests {
     fn reply_to(query: &[u8], transport: Transport) -> Vec<u8> {
         match run(query, transport, 1) {
             Answer::Reply { bytes, .. } => bytes,
-            Answer::Forward | Answer::Ignore => panic!("no reply"),
+            Answer::Forward | Answer::Wait | Answer::Ignore => panic!("no reply"),
         }
     }
 
@@ -859,6 +917,7 @@ mod tests {
             table: &table,
             domain: &domain(),
             ttl: 1,
+            client: None,
         };
         answer(
             query,

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod answer;
+mod client;
 mod fixed;
 mod labels;
 mod name;
@@ -19,6 +20,7 @@ mod shards;
 mod table;
 
 pub use answer::{Answer, Transport, Verdict, View, answer, failure, over_udp};
+pub use client::Client;
 pub use fixed::FixedNames;
 pub use name::{Domain, Flaw, Name, NameError, ParseDomainError};
 pub use table::{AddError, Filter, NameTable, Record, SetError};

@@ -120,6 +120,18 @@ impl Name {
         LabelsBuf::from_checked(&self.text)
     }
 
+    /// This name with a label put before the domain: `db.shop.weft.local.` for `db.weft.local.` and `shop`.
+    pub(crate) fn within(&self, label: &str) -> Option<Self> {
+        let at = self.text.len().checked_sub(self.domain)?;
+        let (head, domain) = self.text.split_at_checked(at)?;
+        let text = format!("{head}{label}.{domain}");
+        check(&text).ok()?;
+        Some(Self {
+            text: text.into(),
+            domain: self.domain,
+        })
+    }
+
     /// The ancestors of this name inside the domain: for `a.b.c.weft.local.` these are `b.c.weft.local.` and
     /// `c.weft.local.`.
     pub(crate) fn parents(&self) -> impl Iterator<Item = Self> {

@@ -197,6 +197,14 @@ impl NameTable {
         self.records_where(|_| true).into_iter()
     }
 
+    /// The records of the names under a name, in no particular order.
+    pub fn records_under(&self, parent: &Name) -> impl Iterator<Item = &Record> {
+        let suffix = format!(".{parent}");
+        let all = self.exists(parent).then(|| self.unordered());
+        let all = all.into_iter().flatten();
+        all.filter(move |record| record.name.as_str().ends_with(&suffix))
+    }
+
     /// The sum of the records' FNV-1a hashes; equal on all peers that have the same records.
     pub fn checksum(&self) -> u64 {
         self.unordered().map(hash).fold(0, u64::wrapping_add)

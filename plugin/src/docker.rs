@@ -10,6 +10,7 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::json;
 use thiserror::Error;
+use weft_api::project::{Claim, project_of};
 use weft_api::service::HEALTH_LABEL;
 use weft_api::{ContainerId, ContainerIdError};
 
@@ -27,7 +28,7 @@ pub(crate) use daemon::{Body, full};
 pub use daemon::{Daemon, DaemonError};
 use model::{ContainerDetails, ContainerSummary, EndpointSettings, EventMessage};
 pub use names::DockerNames;
-pub(crate) use names::{NameSources, aliases_at, is_made_up};
+pub(crate) use names::{NameSources, aliases_at, is_made_up, project_service};
 pub(crate) use networks::RunningEndpoint;
 pub use service::Service;
 
@@ -62,6 +63,8 @@ pub struct ListedContainer {
     pub running: bool,
     /// What its health check says, if it has one, in Docker's words.
     pub health: Option<String>,
+    /// The service of a Compose project that it answers for.
+    pub service: Option<Claim>,
     /// Where it is on Docker's networks.
     pub endpoints: Vec<Endpoint>,
 }
@@ -84,7 +87,7 @@ pub enum Event {
     Ended(ContainerId),
     /// A container was renamed; this is its old name.
     Renamed(ContainerId, String),
-    /// A container changed networks, or resumed.
+    /// A container changed networks, resumed, or was created in a Compose project.
     Changed,
     /// A network came or went.
     Network,
@@ -235,7 +238,9 @@ fn told(mut event: EventMessage) -> Option<Event> {
     let container = || ContainerId::new(event.actor.id).ok();
     match (event.kind.as_str(), event.action.as_str()) {
         ("network", "create" | "destroy") => Some(Event::Network),
-        ("container", "create") | ("", _) | (_, "") => None,
+        // Its project has its name from now on.
+        ("container", "create") => project_of(&event.actor.attributes).map(|_| Event::Changed),
+        ("", _) | (_, "") => None,
         ("container", "start") => container().map(Event::Began),
         ("container", "die" | "destroy") => container().map(Event::Ended),
         ("container", "rename") => {
@@ -282,6 +287,7 @@ fn seen(summary: ContainerSummary) -> Option<Result<ListedContainer, DockerError
         name: summary.names.into_iter().next().unwrap_or_default(),
         running: matches!(summary.state.as_str(), "running" | "paused"),
         health: health(&summary.status),
+        service: project_service(&summary.labels),
         endpoints,
     }))
 }

@@ -1,16 +1,51 @@
 //! What a container is called, and adding and removing names by hand.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::{Context, bail, ensure};
+use weft_api::project::{Claim, project_of};
 use weft_api::{Client, ContainerId};
 
 use crate::calls::{add_name, remove_names};
+use crate::docker::project_service;
 use crate::{Container, DockerNames, Target};
 
-/// A Docker container's fully qualified names, without duplicates: its name, host name and aliases. A host name in
-/// another domain is excluded.
+/// A Docker container's fully qualified names, without duplicates: its name, host name and aliases, and those within
+/// its Compose project. A host name in another domain is excluded.
 pub fn of_container(docker: &DockerNames, domain: &str) -> Vec<String> {
+    let domain = domain.to_ascii_lowercase();
+    let mut names = plain(docker, &domain);
+    for claim in claims(docker, &domain) {
+        let name = claim.qualified(&domain);
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    names
+}
+
+/// The names of a container that another Compose project may have too: its service, and the bare names that do not
+/// begin with its project.
+pub(crate) fn claims(docker: &DockerNames, domain: &str) -> BTreeSet<Claim> {
+    let Some(project) = project_of(&docker.labels) else {
+        return BTreeSet::new();
+    };
+    let claim = |name: String| {
+        let (name, rest) = name.split_once('.')?;
+        let after_project = name.strip_prefix(&project);
+        let is_unique = after_project.is_some_and(|rest| rest.starts_with(['-', '_']));
+        (!is_unique && rest.eq_ignore_ascii_case(domain.trim_matches('.'))).then(|| Claim {
+            project: project.clone(),
+            name: name.to_owned(),
+        })
+    };
+    let names = plain(docker, domain).into_iter().filter_map(claim);
+    names.chain(project_service(&docker.labels)).collect()
+}
+
+/// A container's fully qualified names, whatever project it is in.
+fn plain(docker: &DockerNames, domain: &str) -> Vec<String> {
     let domain = domain.trim_matches('.').to_ascii_lowercase();
     let full = |name: &String| {
         let name = name.trim_end_matches('.').to_ascii_lowercase();

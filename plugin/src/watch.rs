@@ -29,6 +29,7 @@ use crate::attach::HOST_PREFIX;
 use crate::calls::{held, own_names, remove_names, unless_refused};
 use crate::docker::{Docker, Event, ListedContainer, NO_EVENTS};
 
+mod claims;
 mod failed_starts;
 mod naming;
 mod reattach;

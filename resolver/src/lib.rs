@@ -18,6 +18,7 @@ mod service;
 mod tcp;
 mod upstream;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
@@ -29,7 +30,7 @@ use arc_swap::ArcSwap;
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use weft_dns::{Domain, NameTable};
+use weft_dns::{Client, Domain, NameTable};
 use weft_net::NetlinkError;
 use weft_net::executor;
 
@@ -149,6 +150,11 @@ impl Resolver {
         self.service
             .address_networks
             .store(Arc::new(address_networks));
+    }
+
+    /// Sets the clients whose Compose project decides what some names mean, by their addresses.
+    pub fn set_clients(&self, clients: BTreeMap<IpAddr, Client>) {
+        self.service.clients.store(Arc::new(clients));
     }
 
     /// Which clients currently cannot reach the resolver, and why.

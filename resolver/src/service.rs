@@ -1,5 +1,6 @@
 //! Serves the DNS sockets: every query is answered or forwarded, and no client can starve the others.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -15,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
-use weft_dns::{Answer, Domain, NameTable, Transport, View, answer, failure};
+use weft_dns::{Answer, Client, Domain, NameTable, Transport, View, answer, failure};
 use weft_wire::NetworkKey;
 
 use super::address_networks::AddressNetworks;
@@ -30,6 +31,8 @@ pub(super) struct Service {
     table: Arc<ArcSwap<NameTable>>,
     /// In which networks the addresses of names are.
     pub(super) address_networks: ArcSwap<AddressNetworks>,
+    /// The clients that are in a Compose project, or may be.
+    pub(super) clients: ArcSwap<BTreeMap<IpAddr, Client>>,
     domain: Domain,
     ttl: u32,
     rng: Mutex<ChaCha20Rng>,
@@ -54,6 +57,7 @@ impl Service {
         Ok(Self {
             table,
             address_networks: ArcSwap::default(),
+            clients: ArcSwap::default(),
             domain: config.domain,
             ttl: config.ttl,
             rng: Mutex::new(ChaCha20Rng::from_seed(seed)),
@@ -83,12 +87,19 @@ impl Service {
     }
 
     /// Decides how to handle a query. The only place that knows both the names and the client.
-    fn answer(&self, query: &[u8], transport: Transport, origin: &Origin) -> Answer {
-        let table = self.table.load();
+    fn answer(
+        &self,
+        query: &[u8],
+        transport: Transport,
+        client: IpAddr,
+        origin: &Origin,
+    ) -> Answer {
+        let (table, clients) = (self.table.load(), self.clients.load());
         let view = View {
             table: &table,
             domain: &self.domain,
             ttl: self.ttl,
+            client: clients.get(&client.to_canonical()),
         };
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
         let places = self.address_networks.load();
@@ -101,9 +112,31 @@ impl Service {
             Answer::Reply { verdict, .. } => self.counters.add((*verdict).into()),
             Answer::Ignore => self.counters.add(Outcome::Ignored),
             // Counted when it is known what became of it.
-            Answer::Forward => {}
+            Answer::Forward | Answer::Wait => {}
         }
         answer
+    }
+
+    /// The reply to a query that could not be answered at once.
+    async fn answer_later(
+        &self,
+        query: &[u8],
+        transport: Transport,
+        origin: &Origin,
+        mut place: Place,
+    ) -> Option<Vec<u8>> {
+        // The node lets a client wait for a few seconds at most.
+        loop {
+            match self.answer(query, transport, place.client(), origin) {
+                Answer::Reply { bytes, .. } => return Some(bytes),
+                Answer::Ignore => return None,
+                Answer::Forward => return self.forward(query, transport, place).await,
+                Answer::Wait => tokio::select! {
+                    () = sleep(WAIT_INTERVAL) => {}
+                    () = place.lost() => return self.overload(query, place.client()),
+                },
+            }
+        }
     }
 
     /// The reply of the first upstream server that gives one, else that there was none.
@@ -209,21 +242,25 @@ async fn serve_datagrams(service: Arc<Service>, socket: Arc<UdpSocket>, origin: 
             service.counters.add(Outcome::Ignored);
             continue;
         }
-        let reply = match service.answer(query, Transport::Udp, &origin) {
+        let reply = match service.answer(query, Transport::Udp, client.ip(), &origin) {
             Answer::Ignore => None,
             Answer::Reply { bytes, .. } => Some(bytes),
-            Answer::Forward => match service.flights.enter(client.ip(), Instant::now()) {
-                None => service.overload(query, client.ip()),
-                Some(place) => {
-                    let (service, socket, query) =
-                        (service.clone(), socket.clone(), query.to_owned());
-                    flights.spawn(async move {
-                        let reply = service.forward(&query, Transport::Udp, place).await;
-                        send(&socket, reply, client).await;
-                    });
-                    None
+            Answer::Forward | Answer::Wait => {
+                match service.flights.enter(client.ip(), Instant::now()) {
+                    None => service.overload(query, client.ip()),
+                    Some(place) => {
+                        let (service, socket, query) =
+                            (service.clone(), socket.clone(), query.to_owned());
+                        let origin = origin.clone();
+                        flights.spawn(async move {
+                            let reply =
+                                service.answer_later(&query, Transport::Udp, &origin, place);
+                            send(&socket, reply.await, client).await;
+                        });
+                        None
+                    }
                 }
-            },
+            }
         };
         send(&socket, reply, client).await;
     }
@@ -275,12 +312,16 @@ async fn serve_connection(
     let mut stream = BufReader::new(stream);
     loop {
         let query = timeout(IDLE, read_message(&mut stream)).await??;
-        let reply = match service.answer(&query, Transport::Tcp, origin) {
+        let reply = match service.answer(&query, Transport::Tcp, client, origin) {
             Answer::Ignore => return Ok(()),
             Answer::Reply { bytes, .. } => Some(bytes),
-            Answer::Forward => match service.flights.enter(client, Instant::now()) {
+            Answer::Forward | Answer::Wait => match service.flights.enter(client, Instant::now()) {
                 None => service.overload(&query, client),
-                Some(place) => service.forward(&query, Transport::Tcp, place).await,
+                Some(place) => {
+                    service
+                        .answer_later(&query, Transport::Tcp, origin, place)
+                        .await
+                }
             },
         };
         if let Some(reply) = reply {
@@ -289,6 +330,8 @@ async fn serve_connection(
     }
 }
 
+/// How often a query that waits for its client's project is tried again.
+const WAIT_INTERVAL: Duration = Duration::from_millis(20);
 /// Where the servers are listed if the list that was named is not there.
 const USUAL_LIST: &str = "/etc/resolv.conf";
 /// The longest query over UDP. One question needs 300 bytes, and clients that have more to say do it over TCP.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use weft_api::ContainerId;
 use weft_api::policy::{MAX_LABELS, NAMESPACE_LABEL, SetLabels, is_health_only, selectable};
+use weft_api::project::project_of;
 use weft_api::types::is_engine_id;
 use weft_plugin::docker::ENDPOINT_PREFIX;
 use weft_policy::{Labels, PolicyId, namespace};
@@ -99,6 +100,11 @@ impl KnownLabels {
         self.0.get(container)?.engine.as_ref()
     }
 
+    /// Whether a container's engine has yet to report its labels.
+    pub(super) fn are_awaited(&self, container: &str) -> bool {
+        self.of_engine(container).is_none() && is_told_again(container)
+    }
+
     fn has_too_many(&self, container: &str) -> bool {
         let labels = self.of_engine(container);
         labels.is_some_and(|labels| labels.len() > MAX_LABELS)
@@ -141,15 +147,19 @@ impl KnownLabels {
     }
 
     /// The operator and engine labels to persist. Docker reports its labels again after a restart, but not at once, so
-    /// they are persisted while there are policies, which would otherwise isolate its containers until then.
+    /// they are persisted while there are policies, which would otherwise isolate its containers until then, and for
+    /// containers of a Compose project, which would otherwise get the names of other projects.
     pub(super) fn kept(&self, has_policies: bool) -> [BTreeMap<String, Labels>; 2] {
         let (mut operator, mut engine) = (BTreeMap::new(), BTreeMap::new());
         for (id, known) in &self.0 {
             if !known.operator.is_empty() {
                 operator.insert(id.clone(), known.operator.clone());
             }
-            let is_kept =
-                |labels: &&Labels| has_policies || !(labels.is_empty() || is_told_again(id));
+            let is_kept = |labels: &&Labels| {
+                has_policies
+                    || project_of(labels).is_some()
+                    || !(labels.is_empty() || is_told_again(id))
+            };
             if let Some(labels) = known.engine.as_ref().filter(is_kept) {
                 engine.insert(id.clone(), labels.clone());
             }

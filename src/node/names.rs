@@ -1,15 +1,19 @@
 //! Container names: serving them and applying changes.
 
-use std::collections::BTreeSet;
+mod projects;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use tracing::warn;
+use weft_api::project::project_of;
 use weft_api::types as api;
 use weft_dns::{Domain, Filter, Name, NameTable};
 use weft_resolver::Resolver;
 
+use self::projects::{Membership, Projects};
 use super::Node;
 use crate::convert;
 use crate::event::Failure;
@@ -20,6 +24,7 @@ pub(crate) struct Names {
     pub(crate) resolver: Option<Resolver>,
     /// Whether the resolver's reachability needs checking.
     is_rerouted: bool,
+    projects: Projects,
 }
 
 impl Names {
@@ -28,16 +33,48 @@ impl Names {
             shared,
             resolver,
             is_rerouted: false,
+            projects: Projects::default(),
         }
     }
 }
 
 impl Node {
     /// Gives the resolver the current name table.
-    pub(super) fn share_names(&self) {
+    pub(super) fn share_names(&mut self) {
+        self.share_projects();
         let mut names = self.peer.names().clone();
         names.fix(self.services.names().clone());
         self.names.shared.store(Arc::new(names));
+    }
+
+    /// Tells the resolver the Compose projects of local containers, and which names those have.
+    pub(super) fn share_projects(&mut self) {
+        let (Some(resolver), Some(dns)) = (&self.names.resolver, &self.config.dns) else {
+            return;
+        };
+        let mut local = BTreeMap::new();
+        for binding in &self.persisted.state.bindings {
+            let labels = &self.containers.labels;
+            let membership = match labels.of_engine(&binding.container) {
+                Some(labels) => project_of(labels).map(Membership::Project),
+                None => labels
+                    .are_awaited(&binding.container)
+                    .then_some(Membership::Unknown),
+            };
+            if let Some(membership) = membership {
+                let addresses = binding.addresses.iter();
+                local.extend(addresses.map(|addr| (*addr, membership.clone())));
+            }
+        }
+        let routes = self.peer.router.routes();
+        let is_reachable = |peer| peer == self.config.name || routes.control.contains_key(&peer);
+        let (projects, names) = (&mut self.names.projects, (self.peer.names(), &dns.domain));
+        resolver.set_clients(projects.update(local, names, is_reachable, Instant::now()));
+    }
+
+    /// The warning about names that several Compose projects use, if there are any.
+    pub(super) fn project_warning(&self) -> Option<String> {
+        projects::warning(self.peer.names(), &self.config.dns.as_ref()?.domain)
     }
 
     /// Asks the resolver to listen on every bridge and to route replies to every pool.
@@ -59,8 +96,10 @@ impl Node {
         self.review_resolver();
     }
 
-    /// Records which clients cannot reach the resolver after a change. Call twice a second.
+    /// Lets what is remembered of projects expire, and records which clients cannot reach the resolver after a change.
+    /// Call twice a second.
     pub(super) fn review_resolver(&mut self) {
+        self.share_projects();
         let is_rerouted = self.names.is_rerouted;
         let settled = |resolver: &&Resolver| is_rerouted && resolver.is_settled();
         let Some(resolver) = self.names.resolver.as_ref().filter(settled) else {

@@ -59,6 +59,7 @@ impl Node {
         }
         self.keep_shared();
         self.publish_shared(Instant::now());
+        self.share_projects();
         self.follow_gateways();
         self.follow_services();
         self.enforce()

@@ -316,6 +316,7 @@ impl Node {
         warnings.extend(self.policies.trouble());
         warnings.extend(self.label_warnings());
         warnings.extend(self.bypass_warnings());
+        warnings.extend(self.project_warning());
         warnings.extend(self.cluster.warnings());
         warnings.extend(self.gateway_warnings());
         warnings.extend(self.service_warnings());

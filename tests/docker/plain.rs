@@ -256,6 +256,52 @@ fn what_docker_prints_is_the_same_through_the_proxy() {
 }
 
 #[test]
+fn a_compose_project_gets_only_its_own_service_of_a_name() {
+    let bed = hosts_set_up(2, &[]);
+    let run = |host: &str, project: &str, service: &str, more: &str| {
+        let labels = format!(
+            "-l com.docker.compose.project={project} -l com.docker.compose.service={service}"
+        );
+        let line = format!("docker run {labels} --name {project}-{service}-1 {more}");
+        led(&bed, host, &line)
+    };
+    let idle = format!("-d {BUSYBOX} sleep infinity");
+    run("node01", "prod", "db", &idle);
+    run("node02", "test", "db", &format!("--net weft {idle}"));
+    run("node01", "test", "app", &idle);
+    run("node01", "tools", "app", &idle);
+    bed.pings("node01", "test-app-1", "db.prod.weft.local");
+    bed.pings("node01", "test-app-1", "db.test.weft.local");
+    let own = bed.ok("node01", &["weft", "dns-lookup", "db.test.weft.local"]);
+    // Even its first query, which comes before Docker tells of a container on the plugin's network.
+    let pings = "for n in 1 2 3 4 5 6; do ping -c 1 db | head -n 1; done";
+    for (service, way) in [("first", "--net weft"), ("second", "")] {
+        let more = format!("--rm {way} {BUSYBOX} sh -c '{pings}'");
+        let pinged = run("node01", "test", service, &more);
+        let count = pinged.matches(&format!("({})", own.trim())).count();
+        assert_eq!(count, 6, "{pinged}");
+    }
+    let status = bed.ok("node01", &["weft", "status"]);
+    assert!(status.contains("db (prod, test)"), "{status}");
+
+    bed.sh("node02", "docker stop -t 0 test-db-1");
+    eventually("its name is gone", COMMAND_TIMEOUT, || {
+        let found = bed.on("node01", &["weft", "dns-lookup", "db.test.weft.local"]);
+        ensure(found.code != Some(0), format!("{found:?}"))
+    });
+    let refused = bed.ping("node01", "test-app-1", "db").unwrap_err();
+    assert!(refused.contains("bad address"), "{refused}");
+    let traced = bed.on("node01", &["weft", "trace", "test-app-1", "db"]);
+    assert!(
+        format!("{traced:?}").contains("of the project test"),
+        "{traced:?}"
+    );
+    bed.pings("node01", "tools-app-1", "db");
+    bed.sh("node02", "docker start test-db-1");
+    bed.pings("node01", "test-app-1", "db");
+}
+
+#[test]
 fn services_of_compose_find_each_other_across_hosts() {
     let bed = hosts_set_up(2, &[]);
     for (host, service) in [("node01", "web"), ("node02", "db")] {

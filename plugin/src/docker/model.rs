@@ -34,6 +34,7 @@ objects! {
         names: Vec<String> = "Names",
         state: String = "State",
         status: String = "Status",
+        labels: BTreeMap<String, String> = "Labels",
         network_settings: NetworkSettings = "NetworkSettings",
     }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use weft_api::project::{Claim, project_of};
+
 /// What Docker calls a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DockerNames {
@@ -73,7 +75,15 @@ pub(crate) fn is_made_up(name: &str, id: &str) -> bool {
     name.is_empty() || name == id || Some(name) == id.get(..SHORT_ID)
 }
 
-/// The services that a container answers for.
+/// The service that a container with these labels answers for in its Compose project or stack, if any.
+pub(crate) fn project_service(labels: &BTreeMap<String, String>) -> Option<Claim> {
+    Some(Claim {
+        project: project_of(labels)?,
+        name: services(labels).pop()?.to_ascii_lowercase(),
+    })
+}
+
+/// The services that a container answers for; the last is the name that its file gives it.
 fn services(labels: &BTreeMap<String, String>) -> Vec<String> {
     // `docker compose run` makes containers that have the service's label, and serve nobody.
     let is_one_off = labels.get(ONE_OFF).is_some_and(|value| value == "True");
@@ -143,6 +153,8 @@ mod tests {
             assert_eq!(names(&labels), expected);
         }
         let labels = [(SWARM_SERVICE, "shop_web"), (STACK, "shop")];
-        assert_eq!(names(&labels), ["c1.local", "shop_web.local", "web.local"]);
+        let plain = ["c1.local", "shop_web.local", "web.local"];
+        let in_stack = ["c1.shop.local", "web.shop.local"];
+        assert_eq!(names(&labels), [&plain[..], &in_stack].concat());
     }
 }

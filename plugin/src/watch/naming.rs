@@ -10,6 +10,7 @@ use tracing::warn;
 use weft_api::service::HEALTH_LABEL;
 use weft_api::{CallError, Client, ContainerId, Report};
 
+use super::claims;
 use crate::DockerNames;
 use crate::calls::{add_name, own_names, remove_names};
 use crate::docker::{Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer};
@@ -72,6 +73,8 @@ impl Naming {
         ends: &BTreeSet<String>,
         attached: &BTreeSet<String>,
     ) -> anyhow::Result<()> {
+        // First, since Docker is slow to describe a container that is starting.
+        claims::reconcile(router, report, seen, &self.called).await?;
         let is_attached = |c: &ListedContainer| attached.contains(c.id.as_str());
         self.learn(docker, seen, |c| {
             is_attached(c) || ours(c, ends).next().is_some()

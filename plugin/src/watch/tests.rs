@@ -77,6 +77,42 @@ fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
 }
 
 #[test]
+fn a_project_has_the_names_of_a_container_as_long_as_that_exists() {
+    on_a_host(|| async {
+        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let mut watch = Watch::new(router.client.clone());
+        let api = docker.open().await;
+        let put = |running, address| {
+            docker.put(DB, "shop-db-1", running, address);
+            let labels =
+                json!({ "com.docker.compose.project": "shop", "com.docker.compose.service": "db" });
+            let mut contents = docker.contents();
+            let container = contents.containers.get_mut(DB).unwrap();
+            container["Config"]["Labels"] = labels.clone();
+            container["Labels"] = labels;
+        };
+        let mut names = async || {
+            look_twice(&mut watch, &api).await;
+            let names = router.names().into_iter();
+            let names = names.map(|(name, _)| name.replace(".weft.local", ""));
+            Vec::from_iter(names.collect::<BTreeSet<_>>()).join(" ")
+        };
+        put(false, "");
+        assert_eq!(names().await, "shop.db._compose");
+        put(true, "10.32.0.7");
+        interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
+        assert_eq!(
+            names().await,
+            "db db.shop shop-db-1 shop.db._compose shop.www._compose www www.shop"
+        );
+        put(false, "");
+        assert_eq!(names().await, "shop.db._compose shop.www._compose");
+        docker.remove(DB);
+        assert_eq!(names().await, "");
+    });
+}
+
+#[test]
 fn the_router_hears_what_a_health_check_says_when_that_changes() {
     on_a_host(|| async {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
