@@ -11,6 +11,7 @@ use weft_plugin::docker::ENDPOINT_PREFIX;
 use weft_policy::{Labels, PolicyId, namespace};
 
 use crate::state::State;
+use crate::state::recovery::LABELS_LOST;
 
 /// How long before the interface its labels may arrive.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,7 +61,11 @@ impl KnownLabels {
             since: now,
         });
         known.since = now;
-        let engine = engine.map(selectable).or_else(|| known.engine.clone());
+        let mut engine = engine.map(selectable).or_else(|| known.engine.clone());
+        let is_relabelled = operator.as_ref().is_some_and(|all| !is_health_only(all));
+        if let Some(engine) = engine.as_mut().filter(|_| is_relabelled) {
+            engine.remove(LABELS_LOST);
+        }
         let operator = match operator {
             None => known.operator.clone(),
             Some(health) if is_health_only(&health) => {
@@ -83,9 +88,10 @@ impl KnownLabels {
         self.0.insert(to.to_owned(), known);
     }
 
-    /// The labels of a container; `None` if its engine has not reported them yet, or too many to keep them all.
+    /// The labels of a container; `None` if its engine has not reported them yet, or too many to keep them all,
+    /// or if they were lost.
     pub(super) fn of(&self, container: &str) -> Option<Labels> {
-        if self.has_too_many(container) {
+        if self.has_too_many(container) || self.are_lost(container) {
             return None;
         }
         let known = self.0.get(container);
@@ -105,6 +111,11 @@ impl KnownLabels {
         self.of_engine(container).is_none() && is_told_again(container)
     }
 
+    fn are_lost(&self, container: &str) -> bool {
+        self.of_engine(container)
+            .is_some_and(|labels| labels.contains_key(LABELS_LOST))
+    }
+
     fn has_too_many(&self, container: &str) -> bool {
         let labels = self.of_engine(container);
         labels.is_some_and(|labels| labels.len() > MAX_LABELS)
@@ -116,6 +127,11 @@ impl KnownLabels {
             return Some(format!(
                 "has more than {MAX_LABELS} labels, so every policy isolates it and no selector matches it: remove some"
             ));
+        }
+        if self.are_lost(container) {
+            return Some(
+                "was missing from the state and its labels are unknown, so every policy isolates it and no selector matches it: give them with `weft attach --label`, or recreate it".to_owned(),
+            );
         }
         let labels = self.of(container)?;
         let error = PolicyId::new(namespace(&labels), "any").err()?;

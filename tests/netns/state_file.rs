@@ -165,4 +165,22 @@ fn running_containers_are_known_whatever_state_the_router_starts_from() {
         assert_eq!(sh("weft dns-lookup db").lines().next(), Some("10.32.0.77"));
         assert!(lab.report("host1").unlabelled.is_empty());
     }
+
+    // Without the last run's copy the kernel tells all but the labels, also at the start after that.
+    sh(&format!(
+        "weft stop; cp /var/lib/old.json {STATE}; rm /run/weft/weft.containers"
+    ));
+    sh(&format!(
+        "weft launch {}; weft policy apply /run/db.json",
+        ranges.join(" ")
+    ));
+    restart("true");
+    assert!(
+        lab.report("host1")
+            .warnings
+            .concat()
+            .contains("labels are unknown")
+    );
+    sh("weft attach --label role=web 10.32.0.77/24 netns:c2");
+    assert!(verdict().contains("allowed"), "{}", verdict());
 }
