@@ -31,6 +31,7 @@ use weft_plugin::proxy::{
     CreateOptions, Daemon, Endpoint, HostNames, Listener, Proxy, TlsFiles, socket_beside,
 };
 use weft_plugin::runtime::late::is_any_left;
+use weft_plugin::setup::{DAEMON_JSON, settings};
 
 use crate::log;
 use crate::program::companion;
@@ -139,7 +140,7 @@ fn tls_files(flags: &ProxyFlags) -> anyhow::Result<Option<TlsFiles>> {
         return if flags.no_detect_tls {
             Ok(None)
         } else {
-            TlsFiles::of_dockerd()
+            TlsFiles::of_dockerd(|named| settings(named.unwrap_or(Path::new(DAEMON_JSON))))
         };
     }
     let missing = |flag| format!("TLS at the proxy's port also needs {flag}");

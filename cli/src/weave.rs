@@ -2,7 +2,6 @@
 //!
 //! `flags` has options that weft has no use for, `report` the fields that `weave report -f` knows, and `status` the text of `weave status`.
 
-pub(crate) mod docker_host;
 mod flags;
 pub(crate) mod report;
 pub(crate) mod status;

@@ -3,13 +3,15 @@
 //! One table maps the variables, another the names that differ. The behaviour is weft's own: the program runs itself
 //! again under its own name, with the mapped variables in its environment.
 
+mod docker_host;
+
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::process::Command;
 
 use weft_plugin::network::DOCKER_NETWORK;
 
-use crate::weave::docker_host::{DockerHost, listening_on_loopback};
+use docker_host::{DockerHost, listening_on_loopback};
 
 /// The name that scripts invoke.
 pub const NAME: &str = "weave";

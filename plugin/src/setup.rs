@@ -21,7 +21,7 @@ use crate::proxy::{RUNTIME, is_runc};
 use crate::runtime::NAME;
 use crate::{beside, cannot, take_object};
 
-pub(crate) use file::settings;
+pub use file::settings;
 use file::{BACKUP, File};
 use resolver::Note;
 pub use resolver::{Resolver, domains_of_host, servers_of_host};

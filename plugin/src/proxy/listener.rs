@@ -28,8 +28,6 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 
-use crate::setup::{DAEMON_JSON, settings};
-
 /// Where dockerd leaves its process number.
 const DOCKERD_PID: &str = "/var/run/docker.pid";
 /// Timeout for a client's TLS handshake.
@@ -79,11 +77,14 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl TlsFiles {
-    /// The files of dockerd's command line and configuration, if it speaks TLS.
+    /// The files of dockerd's command line and configuration, if it speaks TLS. `settings` reads the configuration,
+    /// from the file that dockerd names, if any.
     ///
     /// # Errors
     /// It speaks TLS, but does not name all files: the port must not be served in clear then.
-    pub fn of_dockerd() -> anyhow::Result<Option<Self>> {
+    pub fn of_dockerd(
+        settings: impl FnOnce(Option<&Path>) -> Value,
+    ) -> anyhow::Result<Option<Self>> {
         let pid = fs::read_to_string(DOCKERD_PID).unwrap_or_default();
         let line = fs::read_to_string(format!("/proc/{}/cmdline", pid.trim()));
         let line = line
@@ -91,8 +92,8 @@ impl TlsFiles {
             .filter(|_| !pid.trim().is_empty())
             .unwrap_or_default();
         let words: Vec<&str> = line.split('\0').collect();
-        let config = value_of("--config-file", &words).unwrap_or_else(|| DAEMON_JSON.into());
-        Self::of(&words, &settings(&config))
+        let config = value_of("--config-file", &words);
+        Self::of(&words, &settings(config.as_deref()))
     }
 
     fn of(words: &[&str], config: &Value) -> anyhow::Result<Option<Self>> {

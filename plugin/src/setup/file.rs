@@ -109,7 +109,7 @@ fn read(path: &Path) -> io::Result<Option<String>> {
 }
 
 /// What a `daemon.json` says, for those who only look; null if there is none, or it cannot be read.
-pub(crate) fn settings(path: &Path) -> Value {
+pub fn settings(path: &Path) -> Value {
     let text = read(path).ok().flatten().unwrap_or_default();
     serde_json::from_str(&text).unwrap_or_default()
 }
