@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Equal rings keep two containers with one address apart. The second condition keeps a host that was away from
-//! forwarding under the policies that it left with.
+//! forwarding under the policies that it left with. A relayed connection carries no gossip, so it waits for those that do.
 
 use std::time::Instant;
 
@@ -15,16 +15,16 @@ use weft_wire::PeerName;
 use crate::{Effect, Peer};
 
 /// What a connection that is still closed has achieved.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Barrier {
+    is_relayed: bool,
     has_equal_rings: bool,
     rules: Rules,
 }
 
 /// The host's rules, relative to what the neighbour knows.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rules {
-    #[default]
     CatchingUp,
     Loading,
     InForce,
@@ -48,6 +48,39 @@ impl Peer {
         if let Some(barrier) = self.barriers.get_mut(&peer) {
             barrier.rules = Rules::Loading;
             self.effects.push_back(Effect::CaughtUp(peer));
+        }
+        self.catch_up_relayed();
+    }
+
+    /// A connection came up.
+    pub(crate) fn raise_barrier(&mut self, peer: PeerName) {
+        let barrier = Barrier {
+            is_relayed: !self.router.connected().contains(&peer),
+            has_equal_rings: false,
+            rules: Rules::CatchingUp,
+        };
+        self.barriers.insert(peer, barrier);
+        self.catch_up_relayed();
+    }
+
+    /// A connection ended.
+    pub(crate) fn drop_barrier(&mut self, peer: PeerName) {
+        self.barriers.remove(&peer);
+        self.catch_up_relayed();
+    }
+
+    fn catch_up_relayed(&mut self) {
+        let is_behind = |barrier: &Barrier| barrier.rules == Rules::CatchingUp;
+        if self
+            .barriers
+            .values()
+            .any(|b| is_behind(b) && !b.is_relayed)
+        {
+            return;
+        }
+        for (peer, barrier) in self.barriers.iter_mut().filter(|(_, b)| is_behind(b)) {
+            barrier.rules = Rules::Loading;
+            self.effects.push_back(Effect::CaughtUp(*peer));
         }
     }
 

@@ -9,7 +9,6 @@ use weft_router::Event as RouterEvent;
 use weft_wire::PeerName;
 use weft_wire::control::RefusalReason;
 
-use crate::barrier::Barrier;
 use crate::{Effect, Peer, REVOCATION, Trouble};
 
 /// The first byte of host-to-host messages. Allocator messages begin with their version, which is much lower.
@@ -37,7 +36,7 @@ impl Peer {
             RouterEvent::Connected { peer, hello, .. } => {
                 self.router.unmute(*peer);
                 self.links.set_port(*peer, hello.port);
-                self.barriers.insert(*peer, Barrier::default());
+                self.raise_barrier(*peer);
                 self.gossip.handle_connected(*peer);
                 self.set_neighbours(now);
                 self.ipam.handle_connected(*peer, now);
@@ -45,7 +44,7 @@ impl Peer {
             }
             RouterEvent::Disconnected { peer, .. } => {
                 self.router.unmute(*peer);
-                self.barriers.remove(peer);
+                self.drop_barrier(*peer);
                 self.set_neighbours(now);
                 self.ipam.handle_disconnected(*peer, now);
                 self.is_forwarding_old = true;

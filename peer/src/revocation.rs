@@ -5,7 +5,6 @@ use std::time::Instant;
 use weft_wire::PeerName;
 
 use crate::Peer;
-use crate::barrier::Barrier;
 
 /// The second byte of the host-to-host message that revokes peers.
 pub const REVOCATION: u8 = 2;
@@ -31,7 +30,7 @@ impl Peer {
     /// Frames keep flowing where they do.
     pub fn start_over(&mut self, now: Instant) {
         for neighbour in self.router.connected() {
-            self.barriers.insert(neighbour, Barrier::default());
+            self.raise_barrier(neighbour);
         }
         self.ipam.forget_rings(now);
         self.renew(self.settings.generation, now);
