@@ -122,6 +122,8 @@ fn a_firewall_reload_lets_no_denied_client_in() {
     is_denying(&lab);
     assert_eq!(client.end(), [""; 0]);
     lab.pings("c2", CLIENT, SOON);
+    let status = lab.ok("host2", &["weft", "status"]);
+    assert!(!status.contains("packet filter"), "{status}");
     lab.ok("host2", &["weft", "policy", "remove", "p"]);
     lab.pings("c1", SERVER, SOON);
 }

@@ -96,17 +96,12 @@ fn create(stamps: &Stamps) -> io::Result<OwnedFd> {
 }
 
 /// The rules of one chain, in which `port` and `other` say where a frame's two ports are named.
-fn rules(stamps: &Stamps, stamp: u32, port: i32, other: i32) -> [Vec<u8>; 5] {
+fn rules(stamps: &Stamps, stamp: u32, port: i32, other: i32) -> [Vec<u8>; 4] {
     let accept = || verdict(libc::NF_ACCEPT);
     let is = |key, value: &[u8]| [meta(key), compare(libc::NFT_CMP_EQ, value)].concat();
     let is_tcp = is(libc::NFT_META_L4PROTO, &[libc::IPPROTO_TCP as u8]);
     [
         vec![is(libc::NFT_META_PRIORITY, &stamp.to_ne_bytes()), accept()],
-        vec![
-            meta(port),
-            compare(libc::NFT_CMP_NEQ, stamps.ports.as_bytes()),
-            accept(),
-        ],
         vec![is(other, stamps.exempt.as_bytes()), accept()],
         vec![
             is_tcp,
@@ -114,7 +109,7 @@ fn rules(stamps: &Stamps, stamp: u32, port: i32, other: i32) -> [Vec<u8>; 5] {
             compare(libc::NFT_CMP_NEQ, &[SYN]),
             accept(),
         ],
-        vec![verdict(libc::NF_DROP)],
+        vec![is(port, stamps.ports.as_bytes()), verdict(libc::NF_DROP)],
     ]
     .map(|expressions| expressions.concat())
 }
