@@ -32,10 +32,9 @@ pub(super) async fn contents((table, look): (&str, &[&str])) -> Option<String> {
     Some(contents)
 }
 
-/// The script that takes all out of a table, as [`contents`] lists it, but the sets that packets write into and that
-/// `script` declares again.
+/// The script that takes all out of a table, as [`contents`] lists it, but the sets that `script` declares as
+/// dynamic.
 pub(super) fn emptied(table: &str, contents: &str, script: &str) -> String {
-    let lasting = lasting_sets(contents);
     let (mut sets, mut chains) = (BTreeSet::new(), BTreeSet::new());
     for line in contents.lines() {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
@@ -44,10 +43,9 @@ pub(super) fn emptied(table: &str, contents: &str, script: &str) -> String {
             _ => {}
         }
     }
-    sets.retain(|(_, name)| {
-        let is_lasting = lasting.iter().any(|(_, lasting)| lasting == name);
-        is_lasting || !script.contains(&format!(" {name} {{"))
-    });
+    let is_dynamic = |line: &&str| line.contains("flags dynamic");
+    let dynamic: Vec<&str> = script.lines().filter(is_dynamic).collect();
+    sets.retain(|(_, name)| !dynamic.iter().any(|line| line.contains(&format!(" {name} {{"))));
     // A chain can go only when no rule and no element leads to it.
     let sets = sets
         .iter()
