@@ -256,7 +256,11 @@ impl<'a> Compiler<'a> {
                     labels.is_some_and(|labels| selector.matches(labels))
                 }
             };
-            let selects = || peer.pod_selector.as_ref().is_none_or(|s| s.matches(labels));
+            let selects = || {
+                peer.pod_selector
+                    .as_ref()
+                    .is_none_or(|s| s.surely_matches(labels))
+            };
             peer.ip_block.is_none() && in_namespace && selects()
         };
         let are_meant = |container: &&Container| {

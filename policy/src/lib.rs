@@ -30,4 +30,4 @@ pub use id::{NameError, PolicyId};
 pub use manifest::{Direction, KIND, Policy, Protocol};
 pub use script::{LIST_COMMAND, Parts, TABLE, script};
 pub use selector::{Labels, namespace};
-pub use shared::label_keys;
+pub use shared::{NegatedKeys, label_keys};

@@ -209,11 +209,14 @@ impl Policy {
     /// Collects the container label keys that it refers to.
     pub(crate) fn label_keys<'a>(&'a self, into: &mut BTreeSet<&'a str>) {
         self.spec.pod_selector.keys(into);
-        for peer in self.spec.all_rules().flat_map(|(peers, _)| peers) {
-            if let Some(selector) = &peer.pod_selector {
-                selector.keys(into);
-            }
-        }
+        self.peer_selectors()
+            .for_each(|selector| selector.keys(into));
+    }
+
+    /// The selectors by which its rules choose containers.
+    pub(crate) fn peer_selectors(&self) -> impl Iterator<Item = &Selector> {
+        let peers = self.spec.all_rules().flat_map(|(peers, _)| peers);
+        peers.filter_map(|peer| peer.pod_selector.as_ref())
     }
 }
 

@@ -13,6 +13,10 @@ pub type Labels = BTreeMap<String, String>;
 /// The namespace of policies and containers that name none.
 pub(crate) const DEFAULT_NAMESPACE: &str = "default";
 
+/// The label in which a host lists keys that its container lacks, separated by `=`. A host publishes only the labels
+/// that the policies it knows ask for, so a missing key alone says nothing. Labels without this one are complete.
+pub(crate) const ABSENT_LABEL: &str = "weft.absent";
+
 /// The namespace a container with these labels is in. An empty name, as from an unset variable, is none.
 pub fn namespace(labels: &Labels) -> &str {
     let named = labels.get(NAMESPACE_LABEL).filter(|name| !name.is_empty());
@@ -74,6 +78,25 @@ impl Selector {
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
         let has = |(key, value): (&String, &String)| labels.get(key) == Some(value);
         self.match_labels.iter().all(has) && self.match_expressions.iter().all(|r| r.holds(labels))
+    }
+
+    /// Whether these labels meet every requirement, whatever their host has left out of them.
+    pub(crate) fn surely_matches(&self, labels: &Labels) -> bool {
+        let absent = labels.get(ABSENT_LABEL);
+        let is_known = |key: &str| {
+            labels.contains_key(key) || absent.is_none_or(|all| all.split('=').any(|k| k == key))
+        };
+        self.matches(labels) && self.negated_keys().all(is_known)
+    }
+
+    /// The keys whose absence meets a requirement.
+    pub(crate) fn negated_keys(&self) -> impl Iterator<Item = &str> {
+        let is_negated =
+            |r: &&Requirement| matches!(r.operator, Operator::NotIn | Operator::DoesNotExist);
+        self.match_expressions
+            .iter()
+            .filter(is_negated)
+            .map(|r| r.key.as_str())
     }
 
     /// Collects the keys that it refers to.

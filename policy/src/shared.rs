@@ -7,6 +7,7 @@ use weft_gossip::{Kind, Object};
 
 use crate::id::PolicyId;
 use crate::manifest::Policy;
+use crate::selector::{ABSENT_LABEL, Labels, Selector};
 
 impl Object for Policy {
     const KIND: Kind = Kind::Policy;
@@ -33,6 +34,25 @@ pub fn label_keys<'a>(policies: impl Iterator<Item = &'a Policy>) -> BTreeSet<&'
         policy.label_keys(&mut keys);
     }
     keys
+}
+
+/// The keys that policies allow a peer for lacking.
+#[derive(Debug)]
+pub struct NegatedKeys<'a>(BTreeSet<&'a str>);
+
+impl<'a> NegatedKeys<'a> {
+    /// Those of these policies.
+    pub fn of(policies: impl Iterator<Item = &'a Policy>) -> Self {
+        let selectors = policies.flat_map(Policy::peer_selectors);
+        Self(selectors.flat_map(Selector::negated_keys).collect())
+    }
+
+    /// Adds to the labels that are published for a container which of the keys it lacks.
+    pub fn note_absent(&self, labels: &mut Labels) {
+        let absent = self.0.iter().filter(|key| !labels.contains_key(**key));
+        let absent: Vec<&str> = absent.copied().collect();
+        labels.insert(ABSENT_LABEL.to_owned(), absent.join("="));
+    }
 }
 
 #[cfg(test)]

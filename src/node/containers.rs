@@ -10,7 +10,7 @@ use weft_api::policy::{FormerLabels, SetLabels};
 use weft_api::{Cidr, ContainerId};
 use weft_gossip::{ContainerEntry, Entry};
 use weft_net::attach::OtherLink;
-use weft_policy::{Container, Direction, Labels};
+use weft_policy::{Container, Direction, Labels, NegatedKeys};
 use weft_wire::PeerName;
 
 use super::Node;
@@ -223,12 +223,14 @@ impl Node {
 
     /// The gossip entries for local containers.
     fn own_containers(&self, keys: &BTreeSet<&str>) -> BTreeMap<String, ContainerEntry> {
+        let negated = NegatedKeys::of(self.policies.all().map(AsRef::as_ref));
         let mut containers: BTreeMap<String, ContainerEntry> = BTreeMap::new();
         for binding in &self.persisted.state.bindings {
             let Some(mut labels) = self.own_labels(binding) else {
                 continue;
             };
             labels.retain(|key, _| keys.contains(key.as_str()));
+            negated.note_absent(&mut labels);
             let entry = containers.entry(binding.container.clone());
             let addresses = Vec::new();
             let entry = entry.or_insert(ContainerEntry { labels, addresses });

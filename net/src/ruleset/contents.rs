@@ -45,7 +45,11 @@ pub(super) fn emptied(table: &str, contents: &str, script: &str) -> String {
     }
     let is_dynamic = |line: &&str| line.contains("flags dynamic");
     let dynamic: Vec<&str> = script.lines().filter(is_dynamic).collect();
-    sets.retain(|(_, name)| !dynamic.iter().any(|line| line.contains(&format!(" {name} {{"))));
+    sets.retain(|(_, name)| {
+        !dynamic
+            .iter()
+            .any(|line| line.contains(&format!(" {name} {{")))
+    });
     // A chain can go only when no rule and no element leads to it.
     let sets = sets
         .iter()

@@ -319,3 +319,21 @@ fn namespaces_are_selected_by_their_labels() {
         assert_eq!(denied, "ingress of db/p");
     }
 }
+
+#[test]
+fn a_label_that_another_host_has_not_been_asked_for_is_not_taken_for_absent() {
+    let untrusted =
+        json!({ "matchExpressions": [{ "key": "untrusted", "operator": "DoesNotExist" }] });
+    let spec =
+        json!({ "podSelector": {}, "ingress": [{ "from": [{ "podSelector": untrusted }] }] });
+    let policies = [policy("p", spec)];
+    // The client's host has not heard of the policy yet, and then it has.
+    for (known, expected) in [(0, "ingress of default/p"), (1, "")] {
+        let mut client = container("10.0.0.1", "");
+        let keys = crate::NegatedKeys::of(policies[..known].iter());
+        keys.note_absent(client.labels.as_mut().unwrap());
+        let containers = [client, container("10.0.0.2", "")];
+        let verdicts = compile(&policies, &containers, &Namespaces::new());
+        assert_eq!(denials(&verdicts, "10.0.0.1 > 10.0.0.2:80"), expected);
+    }
+}
