@@ -1,5 +1,6 @@
 //! The closed set of external events that wake the node, and the requests it accepts.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -141,6 +142,8 @@ pub(crate) struct PolicyView {
     pub(crate) policies: Vec<Holding>,
     pub(crate) containers: Vec<Container>,
     pub(crate) namespaces: Arc<Namespaces>,
+    /// This host's addresses, which its own containers always reach.
+    pub(crate) host: BTreeSet<IpAddr>,
     /// Why policies are not in force on this host, if so.
     pub(crate) trouble: Option<String>,
 }

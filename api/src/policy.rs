@@ -107,6 +107,10 @@ pub struct DeniedTraffic {
     pub flows: Vec<DeniedFlow>,
 }
 
+/// The protocol of a [`DeniedFlow`] whose frames `from` sent as another container. Its `to` is the address that they
+/// claimed, or `0.0.0.0` where that was a MAC or in a neighbour advertisement.
+pub const SPOOFED: &str = "spoofed";
+
 /// A flow that was denied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeniedFlow {
@@ -114,7 +118,7 @@ pub struct DeniedFlow {
     pub from: IpAddr,
     /// The destination address.
     pub to: IpAddr,
-    /// `tcp`, `udp`, `sctp` or `icmp`.
+    /// `tcp`, `udp`, `sctp`, `icmp`, or [`SPOOFED`].
     pub protocol: String,
     /// The port; none for a ping.
     pub port: Option<u16>,

@@ -10,10 +10,11 @@ use anyhow::{Context, ensure};
 use serde::Serialize;
 use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::policy::{
-    ApplyPolicies, DeniedBy, DeniedFlow, PolicyInfo, Source, TestPolicies, TestedPolicies,
+    ApplyPolicies, DeniedBy, DeniedFlow, PolicyInfo, SPOOFED, Source, TestPolicies, TestedPolicies,
 };
-
+use weft_api::report::{Reach, Report};
 use weft_policy::{Direction, Policy, PolicyId};
+use weft_wire::PeerName;
 
 use crate::args::policy::{ApplyPolicyArgs, PolicyCommand, TestPolicyArgs};
 use crate::caller::{Caller, Done};
@@ -46,6 +47,7 @@ impl Caller {
                 for name in names {
                     self.client.remove_policy(&name).await?;
                 }
+                self.note_absent_hosts().await;
                 Ok(())
             }
             PolicyCommand::Test(args) => self.test_policies(&args).await,
@@ -76,7 +78,20 @@ impl Caller {
         // The policies are applied, whatever becomes of this.
         let bypasses = self.client.bypasses().await.unwrap_or_default();
         self.explain(&bypass_notes(&bypasses, &policies, &applied.policies));
+        self.note_absent_hosts().await;
         self.show(&applied.policies, |all| list(all))
+    }
+
+    /// Names the hosts that a change does not reach. The change stands, whatever becomes of this.
+    async fn note_absent_hosts(&mut self) {
+        let report = self.client.status().await;
+        let absent = report.as_ref().map(absent_hosts).unwrap_or_default();
+        if !absent.is_empty() {
+            self.output.note(&format!(
+                "not reached: {}; a host that is down or cut off keeps its old policies until it connects again",
+                joined(&absent, ", ")
+            ));
+        }
     }
 
     async fn test_policies(&mut self, args: &TestPolicyArgs) -> Done {
@@ -192,21 +207,63 @@ fn list(policies: &[PolicyInfo]) -> String {
 
 fn denied_flows(flows: &[DeniedFlow]) -> String {
     let row = |flow: &DeniedFlow| {
-        let to = match flow.port {
-            Some(port) => format!("{} port {port}/{}", flow.to, flow.protocol),
-            None => format!("{} {}", flow.to, flow.protocol),
-        };
         let frames = match flow.frames {
             1 => "1 frame".to_owned(),
             frames => format!("{frames} frames"),
         };
-        let now = match flow.denied.is_empty() {
-            true => "allowed now".to_owned(),
-            false => verdict(&flow.denied),
+        let [how, whom, why] = match flow.protocol.as_str() {
+            SPOOFED => spoofing(flow.to),
+            _ => connection(flow),
         };
-        vec![flow.from.to_string(), "to".to_owned(), to, frames, now]
+        vec![flow.from.to_string(), how, whom, frames, why]
     };
     table(&flows.iter().map(row).collect::<Vec<_>>())
+}
+
+fn connection(flow: &DeniedFlow) -> [String; 3] {
+    let to = match flow.port {
+        Some(port) => format!("{} port {port}/{}", flow.to, flow.protocol),
+        None => format!("{} {}", flow.to, flow.protocol),
+    };
+    let now = if flow.denied.is_empty() {
+        "allowed now".to_owned()
+    } else {
+        verdict(&flow.denied)
+    };
+    ["to".to_owned(), to, now]
+}
+
+fn spoofing(claimed: IpAddr) -> [String; 3] {
+    let (whom, why) = if claimed.is_unspecified() {
+        (
+            "another".to_owned(),
+            "by MAC, neighbour advertisement or VLAN 0",
+        )
+    } else {
+        (claimed.to_string(), "the address of another container")
+    };
+    ["as".to_owned(), whom, format!("spoofed: {why}")]
+}
+
+/// The hosts that own addresses or have said who they are, and to which no route leads.
+fn absent_hosts(report: &Report) -> BTreeSet<String> {
+    let name = |nickname: &str, peer: PeerName| match nickname {
+        "" => peer.to_string(),
+        nickname => nickname.to_owned(),
+    };
+    let pools = report.ipam.iter().chain(&report.pools);
+    let owners = pools
+        .flat_map(|pool| &pool.owners)
+        .filter(|owner| !owner.reachable);
+    let peers = report
+        .router
+        .peers
+        .iter()
+        .filter(|peer| peer.reachable == Reach::Unreachable);
+    let owners = owners.map(|owner| name(&owner.nickname, owner.peer));
+    owners
+        .chain(peers.map(|peer| name(&peer.nickname, peer.name)))
+        .collect()
 }
 
 /// `denied by ingress of default/db`

@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 
-use weft_api::policy::DeniedFlow;
+use weft_api::policy::{DeniedFlow, SPOOFED};
+
+use crate::Container;
 
 /// The `nft` arguments that list them, for each family.
 pub const LIST: [&[&str]; 2] = [
@@ -19,12 +21,24 @@ pub const LIST_SPOOFED: [&[&str]; 2] = [
 /// Frames that a container sent as another one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Spoofed {
-    /// The sender's port.
-    pub port: String,
-    /// The address that they carried; unspecified for a MAC or a neighbour advertisement.
-    pub claimed: IpAddr,
-    /// How many were dropped.
-    pub frames: u64,
+    port: String,
+    claimed: IpAddr,
+    frames: u64,
+}
+
+impl Spoofed {
+    /// These frames as the API shows them; none if their sender is not among the containers any more.
+    pub fn flow(&self, containers: &[Container]) -> Option<DeniedFlow> {
+        let is_sender = |one: &&Container| one.port.as_ref() == Some(&self.port);
+        Some(DeniedFlow {
+            from: *containers.iter().find(is_sender)?.addresses.first()?,
+            to: self.claimed,
+            protocol: SPOOFED.to_owned(),
+            port: None,
+            frames: self.frames,
+            denied: Vec::new(),
+        })
+    }
 }
 
 /// Parses a listing: `10.0.0.1 . 10.0.0.2 . tcp . 80 counter packets 3 bytes 180 expires 59m58s, …`. Unrecognized

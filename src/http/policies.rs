@@ -189,25 +189,34 @@ async fn test(
 }
 
 async fn denied_traffic(State(node): State<Node>) -> Answer<Json<api::DeniedTraffic>> {
-    let mut flows = Vec::new();
-    for words in denied::LIST {
-        flows.extend(denied::read(
-            &ruleset::print(words).await.unwrap_or_default(),
-        ));
-    }
+    let mut flows = listed(denied::LIST, denied::read).await;
+    let spoofed = listed(denied::LIST_SPOOFED, denied::read_spoofed).await;
     let packets = flows.iter().map(|flow| Packet {
         from: flow.from,
         to: flow.to,
         port: flow.protocol.parse().ok().zip(flow.port),
     });
     let packets: Vec<_> = packets.collect();
-    let look = move |view: &_| denials(view, &packets);
-    let denials = node.examine(Request::Policies, look).await?;
+    let look = move |view: &PolicyView| {
+        let spoofed = spoofed.iter().filter_map(|one| one.flow(&view.containers));
+        (denials(view, &packets), spoofed.collect::<Vec<_>>())
+    };
+    let (denials, spoofed) = node.examine(Request::Policies, look).await?;
     for (flow, denied) in flows.iter_mut().zip(denials) {
         flow.denied = denied;
     }
+    flows.extend(spoofed);
     flows.sort_by_key(|flow| Reverse(flow.frames));
     Ok(Json(api::DeniedTraffic { flows }))
+}
+
+/// The elements of a set of each family.
+async fn listed<T>(sets: [&'static [&str]; 2], read: fn(&str) -> Vec<T>) -> Vec<T> {
+    let mut all = Vec::new();
+    for words in sets {
+        all.extend(read(&ruleset::print(words).await.unwrap_or_default()));
+    }
+    all
 }
 
 /// What denies a connection opened by each of these packets, wherever its endpoints are.
@@ -230,9 +239,15 @@ fn denials(view: &PolicyView, packets: &[Packet]) -> Vec<Vec<api::DeniedBy>> {
         direction: denied.direction.label().to_owned(),
         policies: denied.policies.iter().map(PolicyId::to_string).collect(),
     };
+    let local = view.containers.iter().filter(|one| one.port.is_some());
+    let local: BTreeSet<&IpAddr> = local.flat_map(|one| &one.addresses).collect();
+    let is_with_own_host = |&Packet { from, to, .. }: &Packet| {
+        let is = |container, host| local.contains(&container) && view.host.contains(&host);
+        is(from, to) || is(to, from)
+    };
     let denied = |packet: &Packet| match verdicts.judge(packet) {
-        Verdict::Allowed => Vec::new(),
-        Verdict::Denied(denied) => denied.iter().map(by).collect(),
+        Verdict::Denied(denied) if !is_with_own_host(packet) => denied.iter().map(by).collect(),
+        Verdict::Denied(_) | Verdict::Allowed => Vec::new(),
     };
     packets.iter().map(denied).collect()
 }
@@ -262,6 +277,7 @@ mod tests {
                         policies: Vec::new(),
                         containers: containers.to_vec(),
                         namespaces: Arc::default(),
+                        host: BTreeSet::new(),
                         trouble: None,
                     };
                     reply.send(Ok(view)).unwrap();

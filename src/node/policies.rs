@@ -162,6 +162,7 @@ impl Node {
             policies,
             namespaces: self.policies.namespaces.clone(),
             containers: self.all_containers(),
+            host: self.own_addresses(),
             trouble: self.policies.trouble(),
         }
     }
@@ -264,12 +265,8 @@ impl Node {
     fn own_addresses(&self) -> BTreeSet<IpAddr> {
         let mut addresses = self.host.addresses();
         addresses.extend(self.persisted.state.exposed_addresses());
-        addresses.extend(
-            self.config
-                .dns
-                .iter()
-                .map(|dns| IpAddr::from(dns.address())),
-        );
+        let resolver = self.config.dns.as_ref().map(|dns| dns.address());
+        addresses.extend(resolver.map(IpAddr::from));
         addresses.extend(self.gateways.own_addresses());
         addresses
     }

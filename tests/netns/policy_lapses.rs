@@ -5,14 +5,15 @@ use serde_json::{Value, json};
 use super::policies::apply;
 use super::support::{Helper, Lab, SOON, ensure, eventually, possible};
 
+const RANGE: &str = "--ipalloc-range=10.99.0.0/24";
 const CLIENT: &str = "10.99.0.1";
 const SERVER: &str = "10.99.0.2";
 
 /// The client c1 on host1 and the server c2 on host2.
 fn lab(name: &str) -> Lab {
     let lab = Lab::bare(name, 2, 1);
-    lab.ok("host1", &["weft", "launch"]);
-    lab.ok("host2", &["weft", "launch", "host1"]);
+    lab.ok("host1", &["weft", "launch", RANGE]);
+    lab.ok("host2", &["weft", "launch", RANGE, "host1"]);
     for (host, role, addr, target) in [
         ("host1", "role=client", CLIENT, "netns:c1"),
         ("host2", "role=server", SERVER, "netns:c2"),
@@ -90,7 +91,7 @@ fn a_host_that_returns_forwards_nothing_under_its_old_policies() {
         let applied = lab.exec("host1", &["sh", "-c", &script]);
         assert!(applied.said.contains("host2"), "{applied:?}");
         let client = lab.helper("c1", &["probe", "knock", SERVER]);
-        lab.ok("host2", &["weft", "launch", "host1"]);
+        lab.ok("host2", &["weft", "launch", RANGE, "host1"]);
         lab.pings("c2", CLIENT, SOON);
         is_denying(&lab);
         assert_eq!(client.end(), [""; 0]);

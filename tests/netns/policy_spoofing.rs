@@ -126,12 +126,9 @@ fn a_container_sends_as_itself_and_as_a_router_but_not_as_another() {
         assert_eq!(heard(KINDS.len()), named("true"));
     }
     let denied = lab.ok("host2", &["weft", "policy", "denied"]);
-    let counted = format!("{}  as  {}", far.v4, client.v4);
-    let line = denied.lines().find(|line| line.starts_with(&counted));
-    assert!(
-        line.is_some_and(|line| line.contains("4 frames")),
-        "{denied}"
-    );
+    let counted = format!("{} as {} 4 frames", far.v4, client.v4);
+    let words = denied.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(words.contains(&counted), "{denied}");
 
     // c4 routes between the client and c6, which is in another subnet of another network.
     let other = "weft attach --network blue 10.98.0.4/24 netns:c4; weft attach --network blue 10.98.0.6/24 netns:c6";
