@@ -109,6 +109,8 @@ fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
     )
     .success();
     assert_eq!(held(&lab, "host2"), 1);
+    let links = lab.ok("host2", &["ip", "netns", "exec", "tmp", "ip", "link"]);
+    assert!(!links.contains("eth0"), "{links}");
 
     // Without a router a container goes all the same, and its address is free with the next call.
     lab.ok("host2", &["weft", "stop"]);

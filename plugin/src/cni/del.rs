@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use weft_api::types::RemoveNames;
 use weft_api::{Client, ContainerId};
 use weft_net::netns::NetNs;
+use weft_net::{Netlink, NetlinkError};
 
 use super::config::{Call, Config};
 use super::failure::Failure;
@@ -58,6 +59,21 @@ pub(super) async fn collect(client: &Client, config: &Config) -> Result<(), Fail
     held.dedup();
     for id in held {
         free(client, &id).await;
+        if let Err(error) = remove_interface(&id).await {
+            note(&format!("{id} keeps its interface: {error}"));
+        }
+    }
+    Ok(())
+}
+
+/// Deletes an attachment's veth pair if its namespace still exists. It would stay on the network with a freed address,
+/// and without its policies.
+async fn remove_interface(id: &ContainerId) -> Result<(), NetlinkError> {
+    let netlink = Netlink::new()?;
+    for port in netlink.list_noted(id.as_str()).await? {
+        if netlink.note(&port).await?.as_deref() == Some(id.as_str()) {
+            netlink.del_link(&port).await?;
+        }
     }
     Ok(())
 }
