@@ -130,7 +130,7 @@ impl KnownLabels {
         }
         if self.are_lost(container) {
             return Some(
-                "was missing from the state and its labels are unknown, so every policy isolates it and no selector matches it: give them with `weft attach --label`, or recreate it".to_owned(),
+                "was missing from the state and its labels are unknown, so every policy isolates it and no selector matches it: give them with `weft attach --label KEY=VALUE`, or recreate it".to_owned(),
             );
         }
         let labels = self.of(container)?;
