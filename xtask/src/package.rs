@@ -69,7 +69,7 @@ pub(crate) fn program() -> Result<PathBuf, String> {
     let host = host()?;
     let args = format!("build --release --locked --bin weft --target {host}");
     // Frame pointers let profilers walk the stack.
-    let flags = "-C target-feature=+crt-static -C force-frame-pointers=yes";
+    let flags = "-C target-feature=+crt-static -C force-frame-pointers=yes -C strip=symbols";
     cargo("build", &args).env("RUSTFLAGS", flags).run()?;
     let program = built(&format!("{host}/release/weft"))?;
     println!("dist: target/{host}/release/weft");
