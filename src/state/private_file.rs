@@ -25,17 +25,27 @@ pub(crate) fn save(dir: &Path, fresh: &str, name: &str, value: &impl Serialize) 
 
 /// Replaces a file in a directory via the temporary file `fresh`. It is durable once the directory is synced.
 pub(crate) fn replace(dir: &File, fresh: &str, name: &str, text: &[u8]) -> io::Result<()> {
-    let fresh = within(dir, fresh);
+    create(dir, fresh, text)?.sync_all()?;
+    fs::rename(within(dir, fresh), within(dir, name))
+}
+
+/// The same without waiting for the disk, for a file that need not outlast a power cut.
+pub(super) fn replace_unsynced(dir: &File, fresh: &str, name: &str, text: &[u8]) -> io::Result<()> {
+    create(dir, fresh, text)?;
+    fs::rename(within(dir, fresh), within(dir, name))
+}
+
+fn create(dir: &File, name: &str, text: &[u8]) -> io::Result<File> {
+    let path = within(dir, name);
     // A file left by a crash may be world-readable.
-    remove_if_present(&fresh)?;
+    remove_if_present(&path)?;
     let mut file = File::options()
         .create_new(true)
         .write(true)
         .mode(0o600)
-        .open(&fresh)?;
+        .open(&path)?;
     file.write_all(text)?;
-    file.sync_all()?;
-    fs::rename(&fresh, within(dir, name))
+    Ok(file)
 }
 
 /// The path of a file in an open directory, even if that has moved.

@@ -88,12 +88,8 @@ impl RuntimeCopy {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
         let peer = self.peer;
-        private_file::save(
-            dir,
-            &format!(".{name}.new"),
-            &name,
-            &Contents { peer, state },
-        )
+        let text = serde_json::to_vec(&Contents { peer, state })?;
+        private_file::replace_unsynced(&File::open(dir)?, &format!(".{name}.new"), &name, &text)
     }
 }
 
