@@ -80,6 +80,8 @@ fn a_clone_beside_the_first_is_refused_and_takes_nobody_down() {
         assert_eq!(world.peers[1].up().router.neighbours().len(), 2);
     }
     assert!(world.peers[clone].up().router.neighbours().is_empty());
+    let links = world.peers[0].up().router.published_links(|_| Some(6783));
+    assert_eq!(links[&first].address.to_string(), "10.0.0.2:6783");
     for n in [1, clone] {
         let said = &world.model.refusals[&n];
         assert!(

@@ -44,9 +44,10 @@ impl Router {
     ) -> BTreeMap<PeerName, OwnLink> {
         let mut states = self.own_links();
         states.retain(|peer, _| self.is_told(*peer));
-        let published = self.connections().into_iter().filter_map(|c| {
-            let (peer, remote) = (c.peer?.0, c.remote?);
-            let state = *states.get(&peer)?;
+        let published = states.into_iter().filter_map(|(peer, state)| {
+            let conn = *self.conns.peers.get(&peer)?;
+            let c = self.of_link(conn, self.conns.links.get(&conn)?);
+            let remote = c.remote?;
             let address = if state.relayed {
                 c.datagrams?
             } else if c.outbound {
