@@ -10,8 +10,8 @@ use super::tool::Tool;
 const LASTS: Duration = Duration::from_secs(60);
 /// How long `weft status` may take where the machine has other work, too. Alone it takes under half a second.
 const ANSWER: Duration = Duration::from_secs(3);
-/// What the router may take up.
-const MEMORY: u64 = 60_000_000;
+/// What the router may take up of its own. The pages of the program's file are the kernel's to take back.
+const MEMORY: u64 = 20_000_000;
 /// What its log may grow by meanwhile, in bytes.
 const LOG: u64 = 1_000_000;
 const PASSWORD: &str = "a-password-for-the-lan";
@@ -186,9 +186,11 @@ impl Standing {
             "host1",
             &["sh", "-c", "cat /var/lib/weft/weft.log* | wc -c"],
         );
+        let own = "awk '/^RssAnon/ { print $2 }' /proc/$(cat /run/weft/weft.pid)/status";
+        let own_kib: u64 = lab.ok("host1", &["sh", "-c", own]).trim().parse().unwrap();
         Self {
             terminations: metrics["weft_connection_terminations_total"],
-            memory: metrics["weft_process_resident_memory_bytes"],
+            memory: own_kib * 1024,
             log: log.trim().parse().unwrap(),
         }
     }
