@@ -134,9 +134,9 @@ fn stream(to: Option<SocketAddr>) {
     });
 }
 
-/// Tries a new TCP connection every few milliseconds until its input ends, and reports each that is accepted.
+/// Tries a new TCP connection every millisecond or two until its input ends, and reports each that is accepted.
 fn knock(to: SocketAddr) {
-    thread::spawn(move || {
+    let caller = move || {
         let deadline = Instant::now() + Duration::from_secs(120);
         while Instant::now() < deadline {
             let socket = Socket::new(Domain::for_address(to), Type::STREAM, None).unwrap();
@@ -145,7 +145,10 @@ fn knock(to: SocketAddr) {
             }
             thread::sleep(BEAT / 4);
         }
-    });
+    };
+    for _ in 0..16 {
+        thread::spawn(caller);
+    }
     for_each_line(|| ());
 }
 
