@@ -8,6 +8,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use crate::resolver::DnsConfig;
 use thiserror::Error;
 use weft_api::Cidr as ApiCidr;
 use weft_api::types::Setting;
@@ -19,7 +20,6 @@ use weft_dns::Domain;
 use weft_gossip::{DefaultRange, PeerInfo};
 use weft_ipam::{Cidr, Init, MAX_POOLS};
 use weft_kubernetes::{Account, AccountError};
-use weft_resolver::DnsConfig;
 use weft_router::ciphers::by_speed;
 use weft_router::{Identity, ParseTargetError, Psk, Target};
 use weft_wire::control::Suite;

@@ -13,8 +13,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 use weft_cli::LaunchArgs;
-use weft_plugin::network;
-use weft_plugin::proxy::place;
+use weft_engines::network;
+use weft_engines::proxy::place;
 
 use crate::{plugin, proxy};
 

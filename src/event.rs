@@ -12,11 +12,11 @@ use weft_api::types::{self as api, ContainerId};
 use weft_api::{Cidr, Report};
 use weft_api::{gateway, policy, restart};
 use weft_cli::LaunchArgs;
-use weft_gateway::Gateway;
 use weft_ipam::RequestId;
-use weft_policy::{Container, Namespaces, Policy};
+use weft_peer::objects::gateway::Gateway;
+use weft_peer::objects::policy::{Container, Namespaces, Policy};
+use weft_peer::objects::service::Service;
 use weft_router::{ConnId, Psk};
-use weft_service::Service;
 use weft_wire::NetworkKey;
 
 use crate::service_backends::Candidates;

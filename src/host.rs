@@ -14,17 +14,17 @@ use anyhow::bail;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 use weft_api::Cidr;
-use weft_net::Netlink;
-use weft_net::attach::OtherLink;
-use weft_net::bridge::{self, BridgeConfig};
-use weft_net::busy_resources::retry_while_busy;
-use weft_net::fdb;
-use weft_net::forward::{self, RuleChange};
-use weft_net::masquerade::{Exposed, Masqueraded};
-use weft_net::tap::{Tap, TapError};
-use weft_net::upkeep::{DesiredState, NetworkLinks, Upkeep};
-use weft_net::{bridge_link, ownership};
-use weft_plugin::attach::HOST_PREFIX;
+use weft_engines::attach::HOST_PREFIX;
+use weft_linux::Netlink;
+use weft_linux::attach::OtherLink;
+use weft_linux::bridge::{self, BridgeConfig};
+use weft_linux::busy_resources::retry_while_busy;
+use weft_linux::fdb;
+use weft_linux::forward::{self, RuleChange};
+use weft_linux::masquerade::{Exposed, Masqueraded};
+use weft_linux::tap::{Tap, TapError};
+use weft_linux::upkeep::{DesiredState, NetworkLinks, Upkeep};
+use weft_linux::{bridge_link, ownership};
 use weft_wire::{MacAddr, Network, NetworkKey};
 
 use crate::config::Config;
@@ -257,7 +257,8 @@ impl Host {
         all: &[ExposedState],
     ) -> anyhow::Result<RuleChange> {
         let ours = self.overlaps.is_ours(cidr);
-        let routes = weft_net::overlap::routes_to(&self.netlink, cidr.addr(), &self.bridge).await?;
+        let routes =
+            weft_linux::overlap::routes_to(&self.netlink, cidr.addr(), &self.bridge).await?;
         if let Some(route) = routes.iter().find(|route| route.on_link || !ours) {
             bail!(
                 "{} belongs to the host's own network {route}, which it could not reach any more: choose an address of another subnet",

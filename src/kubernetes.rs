@@ -28,8 +28,8 @@ use weft_api::policy::{FormerLabels, SetLabels};
 use weft_kubernetes::{
     Account, ApiError, Client, Namespace, NetworkPolicy, Node, Pod, Times, Update, reflect,
 };
-use weft_net::executor;
-use weft_policy::Labels;
+use weft_linux::executor;
+use weft_peer::objects::policy::Labels;
 
 use crate::event::{Failure, Input, Reply, Request};
 pub(crate) use departed::departed;

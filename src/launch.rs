@@ -19,7 +19,7 @@ use weft_api::Report;
 use weft_api::client::Client;
 use weft_cli::launch::{LogFormat, Password};
 use weft_cli::{GlobalArgs, LaunchArgs, exit};
-use weft_net::executor::block_on;
+use weft_linux::executor::block_on;
 use weft_router::Target;
 use weft_wire::{PeerName, PeerUid};
 

@@ -42,6 +42,7 @@ mod node;
 pub mod plugin;
 pub mod program;
 pub mod proxy;
+mod resolver;
 mod run;
 mod runtime_files;
 mod service_backends;

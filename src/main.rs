@@ -13,13 +13,13 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use weft::state::command::{self as state, StateArgs};
 use weft::{launch, plugin, proxy, start};
+use weft_cli::commands::lab::LabArgs;
 use weft_cli::{
     ClientCommand, GlobalArgs, LaunchArgs, Output, ProxyArgs, examples, exit, greeting, values,
     variables, weave, weave_name, with_causes,
 };
-use weft_lab::LabArgs;
-use weft_plugin::cni::{self, netavark};
-use weft_plugin::runtime;
+use weft_engines::cni::{self, netavark};
+use weft_engines::runtime;
 
 /// One Ethernet for containers on many hosts, by name, with nothing else to run
 #[derive(Parser)]
@@ -76,7 +76,7 @@ fn main() -> ExitCode {
     });
     let Weft { global, command } = asked.parsed;
     let done = match command {
-        Command::Lab(args) => return weft_lab::run(args),
+        Command::Lab(args) => return weft_cli::commands::lab::run(args),
         Command::Client(command) => return weft_cli::run(command, &global),
         Command::Plugin(args) => plugin::run(&global.socket, &args),
         Command::Proxy(args) => proxy::run(&global, &args),

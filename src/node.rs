@@ -48,11 +48,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 use weft_api::ContainerId;
+use weft_engines::attach::HOST_PREFIX;
 use weft_ipam::RequestId;
-use weft_net::attach::has_ipv6;
-use weft_net::ports::PortWatch;
+use weft_linux::attach::has_ipv6;
+use weft_linux::ports::PortWatch;
 use weft_peer::{Key, Peer};
-use weft_plugin::attach::HOST_PREFIX;
 use weft_router::ConnId;
 use weft_router::networks::Networks;
 use weft_wire::{Nickname, PeerName};
@@ -290,7 +290,7 @@ impl Node {
     fn tell_uptime(&mut self) {
         self.peer
             .ipam
-            .set_uptime(weft_net::uptime(), Instant::now());
+            .set_uptime(weft_linux::uptime(), Instant::now());
     }
 
     /// Breaks if the router is to stop.

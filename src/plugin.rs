@@ -32,10 +32,10 @@ use weft_api::Client;
 use weft_cli::flag_parsers::{self, DEFAULT_PLUGIN_SOCKET};
 use weft_cli::launch::{HostArgs, LogLevel};
 use weft_cli::weave_name;
-use weft_net::executor;
-use weft_plugin::network::{self, Plugin, Role};
-use weft_plugin::proxy::own_socket;
-use weft_plugin::watch;
+use weft_engines::network::{self, Plugin, Role};
+use weft_engines::proxy::own_socket;
+use weft_engines::watch;
+use weft_linux::executor;
 
 use crate::log;
 use crate::program::companion;

@@ -15,7 +15,7 @@ use anyhow::Context;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
-use weft_net::bridge_link;
+use weft_linux::bridge_link;
 
 use crate::event::Input;
 use crate::{http, socket};

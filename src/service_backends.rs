@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use weft_policy::Container;
-use weft_service::{Balanced, Service};
+use weft_peer::objects::policy::Container;
+use weft_peer::objects::service::{Balanced, Service};
 
 /// Why a service does not work, if another of these, which come in the order of their names, has its address.
 pub(crate) fn overshadowed<'a>(

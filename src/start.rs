@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::resolver::Resolver;
 use anyhow::{Context, bail};
 use arc_swap::ArcSwap;
 use tokio::net::TcpListener;
@@ -20,10 +21,9 @@ use weft_cli::launch::Password;
 use weft_dns::NameTable;
 use weft_gossip::Entry;
 use weft_ipam::{Pools, PoolsConfig, Rules, Times};
-use weft_net::busy_resources::retry_while_busy;
-use weft_net::executor;
+use weft_linux::busy_resources::retry_while_busy;
+use weft_linux::executor;
 use weft_peer::{Macs, Peer, Settings};
-use weft_resolver::Resolver;
 use weft_router::networks::Networks;
 use weft_router::{Identity, Psk, Router, Target};
 use weft_wire::{NetworkKey, PeerUid};
@@ -64,7 +64,7 @@ pub fn run(
     password: Option<&Password>,
     read_again: ReadAgain,
 ) -> anyhow::Result<()> {
-    if !weft_net::has_net_admin() {
+    if !weft_linux::has_net_admin() {
         bail!(
             "weft needs the right to change the network (CAP_NET_ADMIN): run it as root, or give the container `--cap-add NET_ADMIN`"
         );
@@ -76,7 +76,7 @@ pub fn run(
     std::mem::forget(found.store.share_lock()?);
     let done = runtime.block_on(async {
         let (node, files) = start(args, socket, password, read_again, identity, found).await?;
-        if let Err(error) = weft_net::priority::raise_control() {
+        if let Err(error) = weft_linux::priority::raise_control() {
             debug!(%error, "the event loop runs at normal priority");
         }
         let done = node.run().await;
@@ -89,7 +89,7 @@ pub fn run(
             warn!("{error}: starting again");
             log::flush();
             // The new process has the priority of this thread.
-            if let Err(error) = weft_net::priority::restore() {
+            if let Err(error) = weft_linux::priority::restore() {
                 debug!(%error, "the event loop keeps its priority");
             }
             Err(start_over(password))
@@ -136,7 +136,7 @@ async fn start(
     let listener = retry_while_busy(in_use, || streams::listen(listen_on))
         .await
         .map_err(|error| streams::not_listening("TCP", listen_on, error))?;
-    let udp = retry_while_busy(in_use, || weft_net::udp::bind_udp(listen_on))
+    let udp = retry_while_busy(in_use, || weft_linux::udp::bind_udp(listen_on))
         .await
         .map_err(|error| streams::not_listening("UDP", listen_on, error))?;
     let psk = password
@@ -328,7 +328,7 @@ fn pools(config: &Config, state: &State, targets: usize, now: Instant) -> anyhow
         shared: config.ipam.shared,
         times: Times::DEFAULT,
         rules: Rules::KEPT,
-        uptime: weft_net::uptime(),
+        uptime: weft_linux::uptime(),
     };
     Ok(Pools::new(settings, saved, random_seed()?, now)?)
 }

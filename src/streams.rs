@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::debug;
-use weft_net::host_lookup::look_up;
+use weft_linux::host_lookup::look_up;
 use weft_router::ConnId;
 
 use crate::event::Input;
@@ -224,7 +224,7 @@ pub(crate) async fn accept_all(listener: TcpListener, inputs: mpsc::Sender<Input
     loop {
         match listener.accept().await {
             Ok((stream, remote)) => {
-                let remote = weft_net::udp::canonical(remote);
+                let remote = weft_linux::udp::canonical(remote);
                 if inputs
                     .send(Input::Accepted { stream, remote })
                     .await
@@ -260,7 +260,7 @@ impl OwnAddress {
         let is_by_name = name.parse::<IpAddr>().is_err() && address.port() == self.port;
         let is_shut = address.ip().is_loopback() && self.host.is_some_and(|ip| !ip.is_loopback());
         // Few NATs support hairpinning.
-        if (is_by_name && is_shut) || advertised.contains(&weft_net::udp::canonical(address)) {
+        if (is_by_name && is_shut) || advertised.contains(&weft_linux::udp::canonical(address)) {
             return here();
         }
         address
@@ -283,7 +283,7 @@ async fn connect(
     for address in addresses {
         let address = own.way_to(host, address, advertised);
         match timeout(share, connect_one(address, own.host)).await {
-            Ok(Ok(stream)) => return Ok((stream, weft_net::udp::canonical(address))),
+            Ok(Ok(stream)) => return Ok((stream, weft_linux::udp::canonical(address))),
             Ok(Err(e)) => why = format!("cannot connect to {address}: {e}"),
             Err(_) => why = format!("no answer from {address} within {share:?}"),
         }

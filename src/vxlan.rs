@@ -17,10 +17,10 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
-use weft_net::packet::{PacketReceiver, PacketSender};
-use weft_net::vxlan::guard::{self, Guard};
-use weft_net::vxlan::{self, VxlanConfig};
-use weft_net::{Netlink, fdb, ownership};
+use weft_linux::packet::{PacketReceiver, PacketSender};
+use weft_linux::vxlan::guard::{self, Guard};
+use weft_linux::vxlan::{self, VxlanConfig};
+use weft_linux::{Netlink, fdb, ownership};
 use weft_wire::fast_datapath::PROBE_ETHERTYPE;
 use weft_wire::{MacAddr, Network, PeerName};
 

@@ -24,9 +24,9 @@ use std::time::Duration;
 
 use clap::{ArgAction, Args, Subcommand};
 use weft_api::Cidr;
-use weft_plugin::attach::bits;
-use weft_plugin::list::Which;
-use weft_plugin::{AddressSpec, ParseAddressError, ParseTargetError, Target};
+use weft_engines::attach::bits;
+use weft_engines::list::Which;
+use weft_engines::{AddressSpec, ParseAddressError, ParseTargetError, Target};
 use weft_wire::NetworkKey;
 
 use self::diagnosis::{CHECK_HELP, CheckArgs, PING_HELP, TRACE_HELP, TraceArgs};

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use weft_api::types::ContainerId;
 use weft_api::{CallError, Cidr, Client, Report};
-use weft_net::{Netlink, bridge_link};
-use weft_plugin::attach::{AttachOptions, attach, make_ranges};
-use weft_plugin::detach::detach;
-use weft_plugin::docker::Docker;
-use weft_plugin::expose::{Masquerade, expose};
-use weft_plugin::runtime::hosts;
-use weft_plugin::{AddressSpec, Container, Target};
+use weft_engines::attach::{AttachOptions, attach, make_ranges};
+use weft_engines::detach::detach;
+use weft_engines::docker::Docker;
+use weft_engines::expose::{Masquerade, expose};
+use weft_engines::runtime::hosts;
+use weft_engines::{AddressSpec, Container, Target};
+use weft_linux::{Netlink, bridge_link};
 
 use crate::args::{AddressOrTarget, AttachArgs, ExposeArgs};
 use crate::caller::{Caller, Done, call};
@@ -169,7 +169,7 @@ impl Caller {
 async fn asks_weft(client: &Client, container: &str) -> Option<bool> {
     let resolver = client.network().await.ok()?.dns?;
     let docker = Docker::open().await.ok()?;
-    weft_plugin::resolver::is_asked_by(&docker, container, resolver).await
+    weft_engines::resolver::is_asked_by(&docker, container, resolver).await
 }
 
 /// Describes the holder of an address; none if it is unknown.

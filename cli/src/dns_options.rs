@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 use weft_api::types::Network;
-use weft_plugin::setup::domains_of_host;
+use weft_engines::setup::domains_of_host;
 
 use crate::weave_name;
 

@@ -10,11 +10,11 @@ use anyhow::{Context, bail, ensure};
 use tokio::net::UnixStream;
 use tokio::time::Instant;
 use weft_api::{Client, routes};
-use weft_plugin::docker::{DockerError, socket};
-use weft_plugin::managed::{self, Managed};
-use weft_plugin::proxy::{Daemon, socket_beside};
-use weft_plugin::setup::dockerd::{self, Dockerd};
-use weft_plugin::setup::{self, DaemonSettings, Resolver, Setup, Undo, stand_in};
+use weft_engines::docker::{DockerError, socket};
+use weft_engines::managed::{self, Managed};
+use weft_engines::proxy::{Daemon, socket_beside};
+use weft_engines::setup::dockerd::{self, Dockerd};
+use weft_engines::setup::{self, DaemonSettings, Resolver, Setup, Undo, stand_in};
 
 use crate::args::setup::{SetupDockerArgs, SetupDockerPluginArgs};
 

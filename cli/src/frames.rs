@@ -9,8 +9,8 @@ use anyhow::Context;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use weft_api::Report;
-use weft_net::Netlink;
-use weft_net::packet::PacketReceiver;
+use weft_linux::Netlink;
+use weft_linux::packet::PacketReceiver;
 
 /// How much to capture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,4 +109,4 @@ const NO_BRIDGES: &str = "cannot look at this host's bridges";
 /// Capacity of the frame queue.
 const MOST_FRAMES: usize = 4096;
 /// Large enough for frames that were coalesced.
-const LONGEST_FRAME: usize = weft_net::big_tcp::LIMIT as usize;
+const LONGEST_FRAME: usize = weft_linux::big_tcp::LIMIT as usize;

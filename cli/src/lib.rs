@@ -17,6 +17,7 @@ mod bundle;
 mod caller;
 mod capture;
 pub mod check;
+pub mod commands;
 mod config_file;
 pub mod diagnosis;
 mod dns_options;

@@ -21,8 +21,8 @@ mod weave_net;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use weft_net::{Netlink, bridge_link};
-use weft_plugin::docker::{Docker, Service};
+use weft_engines::docker::{Docker, Service};
+use weft_linux::{Netlink, bridge_link};
 
 use crate::args::migrate::Step;
 use crate::caller::{Caller, Done};

@@ -1,8 +1,8 @@
 //! Operands that may come in any order: addresses, and one container.
 
 use anyhow::{Context, bail};
-use weft_plugin::names::NameArgs;
-use weft_plugin::{AddressSpec, Target};
+use weft_engines::names::NameArgs;
+use weft_engines::{AddressSpec, Target};
 
 use crate::args::{AddressOrTarget, DnsNameArgs, IpOrTarget};
 

@@ -19,10 +19,10 @@ use weft_api::Client;
 use weft_api::project::Claim;
 use weft_api::report::{Connection, ConnectionState, Overlay, Peer, Reach, Report};
 use weft_api::survey::Place;
-use weft_net::Netlink;
-use weft_net::attach::inspect;
-use weft_net::netns::NetNs;
-use weft_net::packet::{PacketReceiver, PacketSender};
+use weft_linux::Netlink;
+use weft_linux::attach::inspect;
+use weft_linux::netns::NetNs;
+use weft_linux::packet::{PacketReceiver, PacketSender};
 use weft_wire::frame::ETHERNET_HEADER;
 use weft_wire::{Frame, MacAddr, PeerName, unicast_poll};
 

@@ -14,22 +14,22 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use weft_api::{CallError, Client};
-use weft_net::bridge::note_of;
-use weft_net::bridge_link;
-use weft_net::busy_resources::retry_while_busy;
-use weft_net::container_rules;
-use weft_net::files::try_lock;
-use weft_net::forward;
-use weft_net::masquerade;
-use weft_net::resolver_address::remove_dns_address;
-use weft_net::ruleset;
-use weft_net::vxlan::guard;
-use weft_net::{Netlink, ownership};
-use weft_plugin::attach::HOST_PREFIX;
-use weft_plugin::proxy::own_socket;
-use weft_plugin::proxy::{Daemon, place, socket_beside};
-use weft_plugin::runtime::late;
-use weft_plugin::setup::{DAEMON_JSON, users_of_runtime};
+use weft_engines::attach::HOST_PREFIX;
+use weft_engines::proxy::own_socket;
+use weft_engines::proxy::{Daemon, place, socket_beside};
+use weft_engines::runtime::late;
+use weft_engines::setup::{DAEMON_JSON, users_of_runtime};
+use weft_linux::bridge::note_of;
+use weft_linux::bridge_link;
+use weft_linux::busy_resources::retry_while_busy;
+use weft_linux::container_rules;
+use weft_linux::files::try_lock;
+use weft_linux::forward;
+use weft_linux::masquerade;
+use weft_linux::resolver_address::remove_dns_address;
+use weft_linux::ruleset;
+use weft_linux::vxlan::guard;
+use weft_linux::{Netlink, ownership};
 
 use crate::args::ResetArgs;
 use crate::docker::{DOCKER_SOCKET, still_used, way_back, way_to_docker};
@@ -163,7 +163,7 @@ async fn forget_joined(socket: &Path) -> anyhow::Result<Option<String>> {
 async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     let links = Netlink::new()?;
     let ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
-    container_rules::remove(&links, &ends, weft_service::TABLE).await;
+    container_rules::remove(&links, &ends, weft_peer::objects::service::TABLE).await;
     for prefix in [HOST_PREFIX, bridge_link::NEAR] {
         for link in links.list_links(prefix).await? {
             links.del_link(&link).await?;
@@ -194,9 +194,18 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     }
     masquerade::remove().await?;
     for (table, look) in [
-        (weft_policy::TABLE, weft_policy::LIST_COMMAND),
-        (weft_gateway::TABLE, weft_gateway::LIST_COMMAND),
-        (weft_service::TABLE, weft_service::LIST_COMMAND),
+        (
+            weft_peer::objects::policy::TABLE,
+            weft_peer::objects::policy::LIST_COMMAND,
+        ),
+        (
+            weft_peer::objects::gateway::TABLE,
+            weft_peer::objects::gateway::LIST_COMMAND,
+        ),
+        (
+            weft_peer::objects::service::TABLE,
+            weft_peer::objects::service::LIST_COMMAND,
+        ),
     ] {
         if ruleset::exists((table, look)).await {
             let removed = ruleset::remove(table).await;
@@ -272,9 +281,9 @@ mod tests {
     use std::path::PathBuf;
     use std::time::Duration;
 
-    use weft_net::bridge::enslave_tap;
-    use weft_net::netns::{NetNs, run_in};
-    use weft_net::tap::Tap;
+    use weft_linux::bridge::enslave_tap;
+    use weft_linux::netns::{NetNs, run_in};
+    use weft_linux::tap::Tap;
 
     use super::*;
 
@@ -333,7 +342,7 @@ mod tests {
 
     #[test]
     fn every_link_of_ours_goes_and_others_stay() {
-        if !weft_net::has_net_admin() {
+        if !weft_linux::has_net_admin() {
             assert!(
                 std::env::var_os("CI").is_none(),
                 "CI runs this test as root"
@@ -362,7 +371,7 @@ mod tests {
             let dns = Ipv4Addr::new(169, 254, 67, 83);
             let pool = (Ipv4Addr::new(10, 32, 0, 0).into(), 12);
             links.set_up("weft").await.unwrap();
-            weft_net::resolver_address::dns_address(&links, &["weft"], dns, &[pool])
+            weft_linux::resolver_address::dns_address(&links, &["weft"], dns, &[pool])
                 .await
                 .unwrap();
             assert!(remove_links(&args).await.unwrap().is_empty());

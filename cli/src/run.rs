@@ -7,11 +7,11 @@ use serde::Serialize;
 use serde_json::json;
 use weft_api::types::Connect;
 use weft_api::{CallError, Cidr, Client};
-use weft_net::attach::inspect;
-use weft_net::netns::NetNs;
-use weft_plugin::expose::hide;
-use weft_plugin::list::{Listed, list};
-use weft_plugin::names;
+use weft_engines::expose::hide;
+use weft_engines::list::{Listed, list};
+use weft_engines::names;
+use weft_linux::attach::inspect;
+use weft_linux::netns::NetNs;
 
 use crate::args::peers::ConnectArgs;
 use crate::args::{ClientCommand, GlobalArgs, ReportArgs, StatusPart};
@@ -34,7 +34,7 @@ pub fn run(command: ClientCommand, global: &GlobalArgs) -> ExitCode {
         client: Client::new(&global.socket),
         output: Output::new(global.json),
     };
-    let code = match weft_net::executor::new() {
+    let code = match weft_linux::executor::new() {
         Ok(runtime) => runtime.block_on(caller.run(command)),
         Err(error) => caller.failed(&anyhow::Error::from(error).context("cannot start")),
     };

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use weft_plugin::cni::setup;
+use weft_engines::cni::setup;
 
 use crate::args::setup::{
     SetupArgs, SetupCniArgs, SetupCommand, SetupDockerPluginArgs, SetupPodmanArgs, SetupWeaveArgs,

@@ -13,8 +13,8 @@ use weft_api::report::{
     Connection, ConnectionState, Dns, Encryption, Ipam, Link, Mac, Network, Overlay, Peer, Reach,
     Reclaim, Report, Router,
 };
-use weft_plugin::Target;
-use weft_plugin::network::HOLDER_PREFIX;
+use weft_engines::Target;
+use weft_engines::network::HOLDER_PREFIX;
 use weft_wire::NetworkKey;
 
 pub(crate) use self::lines::Lines;

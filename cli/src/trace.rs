@@ -18,10 +18,10 @@ use weft_api::policy::TestPolicies;
 use weft_api::report::Reach;
 use weft_api::survey::Place;
 use weft_api::{Client, Report};
-use weft_net::attach::inspect;
-use weft_net::netns::{NetNs, run_in};
-use weft_plugin::docker::Docker;
-use weft_plugin::{Container, Target};
+use weft_engines::docker::Docker;
+use weft_engines::{Container, Target};
+use weft_linux::attach::inspect;
+use weft_linux::netns::{NetNs, run_in};
 
 use crate::args::policy::Destination;
 use crate::ping::{addresses, addresses_for, container, ms, nobody, unknown};
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn a_sender_whose_interface_is_down_has_no_way() {
-        if !weft_net::has_net_admin() {
+        if !weft_linux::has_net_admin() {
             return;
         }
         // Loopback is down in a fresh one, and there is nothing else.

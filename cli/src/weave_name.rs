@@ -9,7 +9,7 @@ use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::process::Command;
 
-use weft_plugin::network::DOCKER_NETWORK;
+use weft_engines::network::DOCKER_NETWORK;
 
 use docker_host::{DockerHost, listening_on_loopback};
 

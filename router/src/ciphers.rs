@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft_frames::session::SendSession;
+use crate::frames::session::SendSession;
 use weft_wire::control::Suite;
 use weft_wire::packet::{OVERHEAD, ReceiverIndex};
 

@@ -11,7 +11,7 @@
 //! * the rest: queries (`connections`, `routes`…) and commands (`connect`, `send`…), which may emit
 //!   events too.
 //!
-//! Frames do not pass through here: [`weft_frames`] switches and seals them, with these routes and keys.
+//! Frames do not pass through here: [`crate::frames`] switches and seals them, with these routes and keys.
 //!
 //! | part | what it is about |
 //! | --- | --- |
@@ -35,6 +35,7 @@ mod control;
 pub mod dialling;
 mod event;
 mod fast_datapath;
+pub mod frames;
 mod handshake_limits;
 mod identity;
 mod key_rotation;

@@ -10,7 +10,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use weft_net::ownership;
+use weft_linux::ownership;
 use weft_router::networks::choices;
 use weft_wire::{Network, NetworkKey};
 
@@ -145,7 +145,7 @@ impl Host {
 
     /// The note that marks a network's links.
     fn note(&self, key: &NetworkKey) -> String {
-        format!("{}{key}", weft_net::bridge::note_of(&self.bridge))
+        format!("{}{key}", weft_linux::bridge::note_of(&self.bridge))
     }
 }
 

@@ -10,9 +10,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Duration, timeout};
 use tracing::debug;
 use weft_api::Cidr;
-use weft_net::Netlink;
-use weft_net::overlap::overlapping_routes;
-use weft_net::watch_channel::send_trouble;
+use weft_linux::Netlink;
+use weft_linux::overlap::overlapping_routes;
+use weft_linux::watch_channel::send_trouble;
 
 /// Watches for overlapping routes until dropped.
 #[derive(Debug)]

@@ -3,12 +3,12 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use crate::resolver::Reach;
 use anyhow::Context;
 use tracing::info;
 use weft_api::Cidr;
-use weft_net::bridge::note_of;
-use weft_net::resolver_address::{self, station};
-use weft_resolver::Reach;
+use weft_linux::bridge::note_of;
+use weft_linux::resolver_address::{self, station};
 use weft_wire::MacAddr;
 
 use super::Host;

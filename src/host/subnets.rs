@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::debug;
-use weft_net::Netlink;
+use weft_linux::Netlink;
 use weft_router::dialling::address_preference::subnet_of;
 use weft_wire::Cidr;
 

@@ -16,8 +16,8 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::{ContainerId, policy as api, routes};
-use weft_net::ruleset;
-use weft_policy::{
+use weft_linux::ruleset;
+use weft_peer::objects::policy::{
     Container, Denied, Packet, Policy, PolicyId, Verdict, admit, compile, denied, label_keys,
 };
 

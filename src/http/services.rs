@@ -9,7 +9,7 @@ use axum::routing::{delete, get};
 use axum::{Json, Router};
 use tokio::time::{Instant, sleep};
 use weft_api::{Cidr, ContainerId, routes, service as api};
-use weft_service::{Service, check};
+use weft_peer::objects::service::{Service, check};
 
 use super::inner_addresses::{default_subnets, inner_address};
 use super::{Answer, Body, Node, Segment, ask};

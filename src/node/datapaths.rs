@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use tracing::{debug, info, warn};
-use weft_frames::macs::table::Location;
+use weft_router::frames::macs::table::Location;
 use weft_router::{Datapath, FastDatapathEvent};
 use weft_wire::{MacAddr, Network, PeerName};
 

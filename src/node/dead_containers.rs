@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use tracing::info;
 use weft_api::ContainerId;
-use weft_plugin::find::{Ended, ended};
+use weft_engines::find::{Ended, ended};
 
 use super::Node;
 use crate::convert;

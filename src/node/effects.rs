@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tracing::{debug, error, info, warn};
-use weft_frames::session::{RecvSession, SendSession};
 use weft_gossip::Entry;
 use weft_ipam::Event as IpamEvent;
 use weft_peer::{Effect, Trouble};
+use weft_router::frames::session::{RecvSession, SendSession};
 use weft_router::{ConnId, Event as RouterEvent};
 use weft_wire::PeerName;
 use weft_wire::control::{RefusalReason, SessionKey};

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_frames::macs::bindings::BindingView;
+use crate::resolver::AddressNetworks;
 use weft_ipam::Allocator;
-use weft_resolver::AddressNetworks;
+use weft_router::frames::macs::bindings::BindingView;
 use weft_wire::PeerName;
 
 use super::{Node, bindings};

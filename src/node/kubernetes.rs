@@ -185,7 +185,10 @@ impl Node {
     }
 
     /// A pod's current labels from the API server, if it is on this node.
-    pub(super) fn present_labels(&self, told: &SetLabels) -> Option<weft_policy::Labels> {
+    pub(super) fn present_labels(
+        &self,
+        told: &SetLabels,
+    ) -> Option<weft_peer::objects::policy::Labels> {
         let pod = PodRef::of(told.engine.as_ref()?)?;
         self.cluster.view.labels(&pod).cloned()
     }

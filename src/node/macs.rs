@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tracing::{debug, warn};
-use weft_frames::macs::local::Port;
-use weft_frames::macs::table::Location;
-use weft_net::fdb::{self, Known};
+use weft_linux::fdb::{self, Known};
 use weft_peer::Key;
+use weft_router::frames::macs::local::Port;
+use weft_router::frames::macs::table::Location;
 use weft_wire::{MacAddr, Network};
 
 use super::{Node, bindings};

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::resolver::Resolver;
 use arc_swap::ArcSwap;
 use tracing::warn;
 use weft_api::project::project_of;
 use weft_api::types as api;
 use weft_dns::{Domain, Filter, Name, NameTable};
-use weft_resolver::Resolver;
 
 use self::projects::{Membership, Projects};
 use super::Node;

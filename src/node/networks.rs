@@ -13,9 +13,9 @@ use tracing::{info, warn};
 use weft_api::ContainerId;
 use weft_api::report as out;
 use weft_api::types as api;
-use weft_frames::macs::table::Location;
 use weft_gossip::{Entry, Topic};
 use weft_peer::Key;
+use weft_router::frames::macs::table::Location;
 use weft_wire::{Network, NetworkKey, PeerName};
 
 use super::Node;

@@ -11,7 +11,7 @@
 use std::time::Instant;
 
 use weft_gossip::{Kind, Revision};
-use weft_net::ruleset::Ordered;
+use weft_linux::ruleset::Ordered;
 use weft_wire::PeerName;
 
 use super::Node;

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use weft_api::ContainerId;
 use weft_api::policy::Source;
 use weft_api::report::Kubernetes;
-use weft_frames::macs::bindings::BindingView;
-use weft_net::ruleset::{Ordered, Ruleset, Stamps};
-use weft_policy::script::{self, Host, Interface};
-use weft_policy::{Namespaces, Policy, PolicyId, compile};
+use weft_linux::ruleset::{Ordered, Ruleset, Stamps};
+use weft_peer::objects::policy::script::{self, Host, Interface};
+use weft_peer::objects::policy::{Namespaces, Policy, PolicyId, compile};
+use weft_router::frames::macs::bindings::BindingView;
 use weft_wire::PeerName;
 
 use super::shared::SharedObjects;
@@ -63,7 +63,10 @@ impl Policies {
             served: Vec::new(),
             namespaces: Arc::default(),
             rules: Ruleset::start_interlocked(
-                (weft_policy::TABLE, weft_policy::LIST_COMMAND),
+                (
+                    weft_peer::objects::policy::TABLE,
+                    weft_peer::objects::policy::LIST_COMMAND,
+                ),
                 STARTUP_GRACE,
                 STAMPS,
             ),
@@ -194,7 +197,7 @@ impl Node {
         host.known_addresses.extend(published);
         let make = move || {
             if policies.is_empty() {
-                return weft_policy::Parts::new();
+                return weft_peer::objects::policy::Parts::new();
             }
             let mut host = host.clone();
             for (addr, mac) in registered.iter() {
@@ -202,7 +205,11 @@ impl Node {
                 host.known_macs.insert(mac);
             }
             let policies = policies.iter().map(Arc::as_ref);
-            weft_policy::script(&compile(policies, &containers, &namespaces), &host, &names)
+            weft_peer::objects::policy::script(
+                &compile(policies, &containers, &namespaces),
+                &host,
+                &names,
+            )
         };
         Some(self.policies.rules.order(make))
     }
@@ -278,6 +285,6 @@ mod tests {
 
     #[test]
     fn the_rules_know_the_names_of_containers_ports() {
-        assert_eq!(STAMPS.ports, weft_plugin::attach::HOST_PREFIX);
+        assert_eq!(STAMPS.ports, weft_engines::attach::HOST_PREFIX);
     }
 }

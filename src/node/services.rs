@@ -13,10 +13,10 @@ use std::time::Duration;
 use weft_api::ContainerId;
 use weft_api::service::HEALTH_LABEL;
 use weft_dns::{FixedNames, Name};
-use weft_net::Netlink;
-use weft_net::container_rules::ContainerRules;
-use weft_net::ruleset::Ruleset;
-use weft_service::{Balanced, Service};
+use weft_linux::Netlink;
+use weft_linux::container_rules::ContainerRules;
+use weft_linux::ruleset::Ruleset;
+use weft_peer::objects::service::{Balanced, Service};
 use weft_wire::PeerName;
 
 use super::Node;
@@ -49,10 +49,14 @@ impl Services {
         Self {
             shared: SharedObjects::at_start(&state.services),
             names: Arc::default(),
-            rules: ContainerRules::start(netlink, weft_service::TABLE, OLD_RULES_LIFETIME),
+            rules: ContainerRules::start(
+                netlink,
+                weft_peer::objects::service::TABLE,
+                OLD_RULES_LIFETIME,
+            ),
             own_rules: Ruleset::start(
-                weft_service::TABLE,
-                weft_service::LIST_COMMAND,
+                weft_peer::objects::service::TABLE,
+                weft_peer::objects::service::LIST_COMMAND,
                 OLD_RULES_LIFETIME,
             ),
             has_own_rules: true,
@@ -97,8 +101,8 @@ impl Node {
         let make = Arc::new(move || {
             let balanced = services.iter().map(|service| candidates.balance(service));
             let balanced: Vec<Balanced> = balanced.collect();
-            let marks = weft_service::marks(&balanced);
-            (weft_service::rules(&balanced), marks)
+            let marks = weft_peer::objects::service::marks(&balanced);
+            (weft_peer::objects::service::rules(&balanced), marks)
         });
         let clients = { self.service_clients() }.map(|binding| binding.port.clone());
         let clients = clients.collect();
@@ -109,7 +113,7 @@ impl Node {
             self.services.has_own_rules = is_exposed;
             let parts = move || match is_exposed {
                 true => make().0,
-                false => weft_service::Parts::new(),
+                false => weft_peer::objects::service::Parts::new(),
             };
             self.services.own_rules.order(parts);
         }

@@ -245,10 +245,10 @@ impl Published {
 
 #[cfg(test)]
 mod tests {
-    use weft_gateway::Gateway;
     use weft_gossip::Kind;
-    use weft_policy::Policy;
-    use weft_service::Service;
+    use weft_peer::objects::gateway::Gateway;
+    use weft_peer::objects::policy::Policy;
+    use weft_peer::objects::service::Service;
 
     use super::*;
 

@@ -5,15 +5,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use crate::resolver::Resolver;
 use weft_api::report as out;
 use weft_api::types::Network;
 use weft_api::{Cidr, ContainerId, Report};
 use weft_cli::greeting::OPEN;
-use weft_frames::macs::table::{Kind, MacEntry};
 use weft_ipam::Allocator;
 use weft_peer::Duplicate;
-use weft_resolver::Resolver;
 use weft_router::TargetState;
+use weft_router::frames::macs::table::{Kind, MacEntry};
 use weft_wire::{NetworkKey, PeerName};
 
 use super::{Node, default_ranges};

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use weft_api::Cidr;
 use weft_dns::{Domain, Name};
-use weft_gateway::Gateway;
 use weft_gossip::Object;
 use weft_ipam::{Init, Pools, PoolsConfig, Rules, Saved, Times};
-use weft_policy::Policy;
+use weft_peer::objects::gateway::Gateway;
+use weft_peer::objects::policy::Policy;
+use weft_peer::objects::service::Service;
 use weft_router::Target;
-use weft_service::Service;
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
 use super::{PoolState, SharedState, State, unhex};

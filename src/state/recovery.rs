@@ -220,7 +220,7 @@ impl<'a> Recovery<'a> {
             // An endpoint's network has a Docker network as its user, which the plugin registers again.
             if !binding
                 .container
-                .starts_with(weft_plugin::docker::ENDPOINT_PREFIX)
+                .starts_with(weft_engines::docker::ENDPOINT_PREFIX)
             {
                 let user = super::UserState { multicast: true };
                 network

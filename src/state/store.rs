@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use thiserror::Error;
 use weft_api::values::decoded;
-use weft_net::busy_resources::retry_while_busy;
-use weft_net::files::try_lock;
+use weft_linux::busy_resources::retry_while_busy;
+use weft_linux::files::try_lock;
 
 use super::history::{self, History};
 use super::private_file::{self, within};

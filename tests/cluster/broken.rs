@@ -282,7 +282,7 @@ fn with_nothing_wrong_nothing_is_found() {
     for seed in 0..4 {
         meeting(seed, Broken::Nothing);
         let drops = flapping(seed, Broken::Nothing).model.drops;
-        let duplicate = weft_frames::drop_reason::DropReason::DuplicateFlood;
+        let duplicate = weft_router::frames::drop_reason::DropReason::DuplicateFlood;
         duplicates += drops.get(&duplicate.index()).unwrap_or(&0);
     }
     assert!(duplicates > 0, "no flood came twice anywhere");

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use weft_frames::drop_reason::DropReason;
-use weft_frames::flood::DuplicateFilter;
-use weft_frames::macs::table::{Location, MacView};
-use weft_frames::session::{RecvSession, SendSession};
-use weft_frames::switch::{self, Captured, Flooded, Received, View};
 use weft_ipam::{Addr, Allocator};
 use weft_router::ConnId;
+use weft_router::frames::drop_reason::DropReason;
+use weft_router::frames::flood::DuplicateFilter;
+use weft_router::frames::macs::table::{Location, MacView};
+use weft_router::frames::session::{RecvSession, SendSession};
+use weft_router::frames::switch::{self, Captured, Flooded, Received, View};
 use weft_wire::control::Suite;
 use weft_wire::message::{
     FloodHeader, HOP_LIMIT, Heartbeat, Message, PROBE_LEN, Probe, UnicastHeader,

@@ -5,10 +5,10 @@
 use std::net::IpAddr;
 
 use weft_dns::{Filter, Name};
-use weft_frames::macs::local::Port;
-use weft_frames::session::{RecvSession, SendSession};
 use weft_ipam::{ContainerId, Event as IpamEvent};
 use weft_peer::Effect;
+use weft_router::frames::macs::local::Port;
+use weft_router::frames::session::{RecvSession, SendSession};
 use weft_router::{Datapath, Event, FastDatapathEvent};
 
 use crate::broken::Broken;

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use weft_frames::drop_reason::DropReason;
+use weft_router::frames::drop_reason::DropReason;
 
 use crate::broken::{Broken, story};
 use crate::world::World;

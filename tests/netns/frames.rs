@@ -5,7 +5,7 @@
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
-use weft_frames::offload::{Kind, Partial, Segments, VnetHeader};
+use weft_router::frames::offload::{Kind, Partial, Segments, VnetHeader};
 
 /// A frame or super-frame, and what is still to be done to it. Its addresses are all zeroes.
 pub(super) struct Sent {

@@ -22,8 +22,8 @@ use nix::sys::socket::{LinkAddr, MsgFlags, SockaddrLike, bind, sendto};
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use socket2::{Domain, Protocol, Socket, Type};
-use weft_net::Netlink;
-use weft_net::fdb::{fdb_dump_extern, fdb_replace};
+use weft_linux::Netlink;
+use weft_linux::fdb::{fdb_dump_extern, fdb_replace};
 use weft_wire::MacAddr;
 
 use super::{api_server, callers, flood, idle, machine, member, ports, probes, services};
@@ -680,7 +680,7 @@ fn change_address(link: &str, cidr: &str, add: bool) {
         .enable_all()
         .build();
     runtime.unwrap().block_on(async {
-        let netlink = weft_net::Netlink::new().unwrap();
+        let netlink = weft_linux::Netlink::new().unwrap();
         match add {
             true => netlink.add_address(link, addr, prefix).await.unwrap(),
             false => netlink.del_address(link, addr, prefix).await.unwrap(),

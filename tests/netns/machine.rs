@@ -15,9 +15,9 @@ use std::{io, thread};
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
-use weft_frames::offload::{Segmenter, VnetHeader};
-use weft_net::Netlink;
-use weft_net::tap::{HEADER_LEN, Tap};
+use weft_linux::Netlink;
+use weft_linux::tap::{HEADER_LEN, Tap};
+use weft_router::frames::offload::{Segmenter, VnetHeader};
 
 use super::frames::{self, Sent};
 use super::helper::{report, told_to_end};

@@ -51,10 +51,10 @@ pub struct SetupCniArgs {
     #[arg(long)]
     pub undo: bool,
     /// Where plugins are
-    #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = weft_plugin::cni::setup::BIN_DIR)]
+    #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = weft_engines::cni::setup::BIN_DIR)]
     pub bin_dir: PathBuf,
     /// Where networks are described
-    #[arg(long, value_name = "DIR", default_value = weft_plugin::cni::setup::CONF_DIR)]
+    #[arg(long, value_name = "DIR", default_value = weft_engines::cni::setup::CONF_DIR)]
     pub conf_dir: PathBuf,
 }
 
@@ -68,10 +68,10 @@ pub struct SetupKubernetesArgs {
     #[arg(long, conflicts_with = "undo")]
     pub stay: bool,
     /// Where plugins are
-    #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = weft_plugin::cni::setup::BIN_DIR)]
+    #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = weft_engines::cni::setup::BIN_DIR)]
     pub bin_dir: PathBuf,
     /// Where networks are described; the first by name is that of the pods
-    #[arg(long, env = "WEFT_CNI_CONF_DIR", value_name = "DIR", default_value = weft_plugin::cni::setup::CONF_DIR)]
+    #[arg(long, env = "WEFT_CNI_CONF_DIR", value_name = "DIR", default_value = weft_engines::cni::setup::CONF_DIR)]
     pub conf_dir: PathBuf,
     /// Folder of the service account, as given to `weft launch`
     #[arg(
@@ -90,7 +90,7 @@ pub struct SetupPodmanArgs {
     #[arg(long)]
     pub undo: bool,
     /// Where network drivers are
-    #[arg(long, value_name = "DIR", default_value = weft_plugin::cni::setup::DRIVER_DIR)]
+    #[arg(long, value_name = "DIR", default_value = weft_engines::cni::setup::DRIVER_DIR)]
     pub driver_dir: PathBuf,
 }
 
@@ -101,7 +101,7 @@ pub struct SetupDockerPluginArgs {
     #[arg(long)]
     pub undo: bool,
     /// What it is called, on all nodes alike
-    #[arg(long, value_name = "NAME", default_value = weft_plugin::managed::NAME)]
+    #[arg(long, value_name = "NAME", default_value = weft_engines::managed::NAME)]
     pub name: String,
 }
 
@@ -123,7 +123,7 @@ pub struct SetupDockerArgs {
     #[arg(long, conflicts_with = "undo")]
     pub dns: bool,
     /// dockerd's configuration file
-    #[arg(long, value_name = "FILE", default_value = weft_plugin::setup::DAEMON_JSON)]
+    #[arg(long, value_name = "FILE", default_value = weft_engines::setup::DAEMON_JSON)]
     pub config: PathBuf,
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use weft_api::types::{AddName, RemoveNames};
 use weft_api::{CallError, Client, ContainerId};
-use weft_net::files::try_lock;
+use weft_linux::files::try_lock;
 
 use super::weave_net::WeaveNet;
 

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
-use weft_net::files::remove_if_present;
+use weft_linux::files::remove_if_present;
 
 use super::weave_net::Report;
 use crate::config_file;

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::timeout;
-use weft_plugin::docker::{Docker, DockerError};
-use weft_plugin::network::{is_our_driver, remove_docker_network};
-use weft_plugin::proxy::own_socket;
+use weft_engines::docker::{Docker, DockerError};
+use weft_engines::network::{is_our_driver, remove_docker_network};
+use weft_engines::proxy::own_socket;
 
 use crate::weave_name;
 

@@ -11,9 +11,9 @@ use anyhow::Context;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 use weft_api::{CallError, ContainerId};
+use weft_engines::cni::setup;
+use weft_engines::expose::{Masquerade, expose};
 use weft_kubernetes::{Account, ApiError, Client};
-use weft_plugin::cni::setup;
-use weft_plugin::expose::{Masquerade, expose};
 
 use super::NOT_SET_UP;
 use crate::args::setup::SetupKubernetesArgs;

@@ -3,6 +3,7 @@
 //! `snow` brings primitives of its own, several times slower, and draws from the system; with this
 //! resolver a handshake is a function of its seed and can be replayed.
 
+use crate::frames::aead_key::AeadKey;
 use crate::identity::public_of;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
@@ -12,7 +13,6 @@ use snow::Error;
 use snow::params::{CipherChoice, DHChoice, HashChoice};
 use snow::resolvers::CryptoResolver;
 use snow::types::{Cipher, Dh, Hash, Random};
-use weft_frames::aead_key::AeadKey;
 use x25519_dalek::x25519;
 use zeroize::{Zeroize, Zeroizing};
 

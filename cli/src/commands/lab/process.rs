@@ -1,0 +1,121 @@
+//! Finding the processes of a lab in `/proc`.
+//!
+//! A lab keeps no process table: its processes are the descendants of its PID 1, and the one that holds a place is
+//! identified by its command line. A process is identified by its pid *and* its start time, so that a reused pid is
+//! never mistaken for ours.
+
+use std::fs;
+
+use weft_linux::process::{pids, stat_field};
+
+use super::layout::Place;
+use super::spawn_place;
+
+/// When a process started, in clock ticks since boot; none if it is gone or a zombie.
+pub(crate) fn started(pid: u32) -> Option<u64> {
+    stat(pid)
+        .filter(|stat| !stat.has_ended())
+        .map(|stat| stat.started)
+}
+
+/// The process that holds a place in the lab with this PID 1.
+pub(crate) fn holder(root: u32, place: Place) -> Option<u32> {
+    // The exact generation tells it from the same place of a lab within the lab.
+    let generations = match place {
+        Place::Lan => return Some(root),
+        Place::Host(_) => 1,
+        Place::Container(_) => 2,
+    };
+    let holds = |pid| {
+        fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| spawn_place::holds(&line, place))
+    };
+    // It was started soon after the root, so few processes are read before it, however many the machine runs.
+    let (later, earlier): (Vec<_>, Vec<_>) = pids().partition(|pid| *pid > root);
+    let mut all = later.into_iter().chain(earlier);
+    all.find(|pid| ancestor(*pid, generations) == Some(root) && holds(*pid))
+}
+
+fn ancestor(pid: u32, generations: u8) -> Option<u32> {
+    (0..generations).try_fold(pid, |pid, _| stat(pid).map(|stat| stat.parent))
+}
+
+struct Stat {
+    state: char,
+    parent: u32,
+    threads: u64,
+    started: u64,
+}
+
+impl Stat {
+    /// Whether the process has fully exited. The state is that of its first thread, which may exit before the others:
+    /// in a PID 1, the last thread then still waits for the whole pid namespace to exit.
+    fn has_ended(&self) -> bool {
+        matches!(self.state, 'Z' | 'X') && self.threads <= 1
+    }
+}
+
+fn stat(pid: u32) -> Option<Stat> {
+    parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+}
+
+/// Reads `/proc/PID/stat` (proc_pid_stat(5)).
+fn parse_stat(text: &str) -> Option<Stat> {
+    Some(Stat {
+        state: stat_field(text, 3)?,
+        parent: stat_field(text, 4)?,
+        threads: stat_field(text, 20)?,
+        started: stat_field(text, 22)?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stat_is_read_whatever_the_process_is_called() {
+        let line = "42 (a) b (c) S 7 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 3 0 98765 1000 10";
+        let stat = parse_stat(line).unwrap();
+        assert_eq!((stat.state, stat.parent, stat.started), ('S', 7, 98765));
+        assert_eq!(stat.threads, 3);
+    }
+
+    #[test]
+    fn a_process_has_ended_only_when_all_its_threads_have() {
+        let ended = |state, threads| {
+            let tail = format!("7 42 42 0 -1 0 1 2 3 4 5 6 7 8 20 0 {threads} 0 98765");
+            parse_stat(&format!("42 (x) {state} {tail}"))
+                .unwrap()
+                .has_ended()
+        };
+        assert!(ended('Z', 1) && ended('X', 0));
+        assert!(!ended('Z', 2), "another thread is still at work");
+        assert!(!ended('S', 1));
+    }
+
+    #[test]
+    fn half_a_stat_is_none() {
+        for line in ["", "42 (x)", "42 (x) S", "42 (x) S 7 1 2 3"] {
+            assert!(parse_stat(line).is_none(), "{line}");
+        }
+    }
+
+    #[test]
+    fn we_run_and_descend_from_our_parent() {
+        let us = std::process::id();
+        assert!(started(us).is_some());
+        assert_eq!(ancestor(us, 1), Some(std::os::unix::process::parent_id()));
+        assert_eq!(ancestor(us, u8::MAX), None);
+    }
+
+    #[test]
+    fn a_child_that_ended_is_gone_before_it_is_reaped() {
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
+        while started(child.id()).is_some() {
+            assert!(std::time::Instant::now() < deadline, "still running");
+            std::thread::sleep(std::time::Duration::from_millis(5));
+        }
+        child.wait().unwrap();
+    }
+}

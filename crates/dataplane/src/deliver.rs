@@ -1,0 +1,316 @@
+//! Handles an opened message: its frame is relayed to other peers, delivered to the TAP coalesced with others of its
+//! flow, or both.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
+
+use weft_router::frames::drop_reason::DropReason;
+use weft_router::frames::macs::table::Location;
+use weft_router::frames::offload::{
+    Coalesced, Coalescer, Partial, Segmenter, checksum_place, super_frame_header,
+};
+use weft_router::frames::switch::{self, Flooded, Received};
+use weft_wire::message::{FloodHeader, Message, UnicastHeader};
+use weft_wire::{Frame, Network, PeerName};
+
+use super::batch::Batch;
+use super::forwarding::{Egress, Forwarding};
+use super::inject::{Held, Injector};
+use super::{Shared, Sighting, add};
+
+/// Receives after which frames waiting to be coalesced are delivered, however much other traffic arrives.
+const MAX_RECEIVES: u32 = 64;
+
+/// Frames waiting to be relayed or delivered.
+pub(super) struct Delivery<'a> {
+    shared: &'a Shared,
+    /// Frames for other peers.
+    relay: Batch,
+    /// Frames for the TAP of `network`.
+    coalescer: Coalescer,
+    network: Network,
+    /// Receives through which some of them have waited.
+    receives: u32,
+    injector: Injector<'a>,
+}
+
+impl<'a> Delivery<'a> {
+    pub(super) fn new(shared: &'a Shared) -> Self {
+        Self {
+            shared,
+            relay: Batch::new(),
+            coalescer: Coalescer::new(shared.tap.segments_udp()),
+            network: Network::DEFAULT,
+            receives: 0,
+            injector: Injector::new(shared),
+        }
+    }
+
+    /// Whether frames wait to be coalesced with more.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.coalescer.is_waiting()
+    }
+
+    /// Ends a receive: sends relayed frames, and delivers those waiting to be coalesced if `at_once` is set or they
+    /// have waited too long.
+    pub(super) fn end_receive(&mut self, at_once: bool, forwarding: &Forwarding) {
+        self.relay.flush(self.shared);
+        self.receives = if self.is_waiting() {
+            self.receives + 1
+        } else {
+            0
+        };
+        if at_once || self.receives >= MAX_RECEIVES {
+            self.flush(forwarding);
+        }
+    }
+
+    pub(super) fn message(
+        &mut self,
+        message: Message<'_>,
+        from: PeerName,
+        forwarding: &Forwarding,
+    ) -> Result<(), DropReason> {
+        match message {
+            Message::Unicast(header, frame) => self.unicast(header, frame, forwarding),
+            Message::SuperFrame(header, size, frame) => {
+                if let Some(frame) = self.super_frame(header, size, frame, forwarding)? {
+                    self.injector.inject(header.network, frame, forwarding);
+                }
+                Ok(())
+            }
+            Message::Flood(header, frame) => self.flood(header, frame, from, forwarding),
+            // These messages are never split.
+            Message::Heartbeat(_) | Message::Fragment(..) | Message::Probe(_) | Message::Loss => {
+                Err(DropReason::MalformedPacket)
+            }
+        }
+    }
+
+    /// As [`Delivery::message`], but a super-frame may stay in `held`, to be joined with the next ones. The caller
+    /// releases it before any other message, and at the end of the receive.
+    pub(super) fn message_or_hold<'m>(
+        &mut self,
+        message: Message<'m>,
+        from: PeerName,
+        held: &mut Held<'m>,
+        forwarding: &Forwarding,
+    ) -> Result<(), DropReason> {
+        let Message::SuperFrame(header, size, frame) = message else {
+            self.release(held, forwarding);
+            return self.message(message, from, forwarding);
+        };
+        if let Some(frame) = self.super_frame(header, size, frame, forwarding)? {
+            self.injector.hold(held, header.network, frame, forwarding);
+        }
+        Ok(())
+    }
+
+    fn unicast(
+        &mut self,
+        header: UnicastHeader,
+        bytes: &[u8],
+        forwarding: &Forwarding,
+    ) -> Result<(), DropReason> {
+        let frame = Frame::new_checked(bytes).map_err(|_| DropReason::MalformedFrame)?;
+        match switch::decide_unicast(&header, &frame, &forwarding.view()) {
+            Received::Drop(reason) => Err(reason),
+            Received::Deliver => {
+                let unfinished = if header.unfinished {
+                    Some(checksum_place(bytes).ok_or(DropReason::MalformedFrame)?)
+                } else {
+                    None
+                };
+                let UnicastHeader {
+                    network, source, ..
+                } = header;
+                self.deliver(&frame, unfinished, network, source, forwarding)
+            }
+            Received::Relay => {
+                let way = forwarding.peer_routes.get(&header.destination);
+                let egress = &way.ok_or(DropReason::NoRoute)?.egress;
+                let header = UnicastHeader {
+                    hops: header.hops.saturating_sub(1),
+                    ..header
+                };
+                self.pass(egress, &header.emit(), bytes);
+                Ok(())
+            }
+        }
+    }
+
+    /// Relays a super-frame, or returns it if it is for this host.
+    fn super_frame<'m>(
+        &mut self,
+        header: UnicastHeader,
+        size: u16,
+        bytes: &'m [u8],
+        forwarding: &Forwarding,
+    ) -> Result<Option<Coalesced<'m>>, DropReason> {
+        let malformed = DropReason::MalformedFrame;
+        let frame = Frame::new_checked(bytes).map_err(|_| malformed)?;
+        let vnet = super_frame_header(bytes, size).ok_or(malformed)?;
+        let segmenter = Segmenter::new(vnet, bytes).map_err(|_| malformed)?;
+        match switch::decide_unicast(&header, &frame, &forwarding.view()) {
+            Received::Drop(reason) => Err(reason),
+            Received::Deliver => {
+                self.arrive(&frame, header.network, header.source, forwarding)?;
+                // Frames that came before it are delivered before it.
+                self.flush(forwarding);
+                Ok(Some(Coalesced {
+                    header: vnet,
+                    frame: bytes,
+                    frames: segmenter.frames(),
+                }))
+            }
+            Received::Relay => {
+                let way = forwarding.peer_routes.get(&header.destination);
+                let egress = &way.ok_or(DropReason::NoRoute)?.egress;
+                add(&self.shared.counters.frames_relayed, segmenter.frames());
+                let hops = header.hops.saturating_sub(1);
+                let header = UnicastHeader { hops, ..header };
+                self.relay
+                    .push_frames(self.shared, egress, header, segmenter);
+                Ok(None)
+            }
+        }
+    }
+
+    fn flood(
+        &mut self,
+        header: FloodHeader,
+        bytes: &[u8],
+        from: PeerName,
+        forwarding: &Forwarding,
+    ) -> Result<(), DropReason> {
+        let frame = Frame::new_checked(bytes).map_err(|_| DropReason::MalformedFrame)?;
+        let (view, now) = (forwarding.view(), Instant::now());
+        let decision = {
+            let mut duplicates = self
+                .shared
+                .duplicates
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            switch::decide_flood(&header, &frame, &view, &mut duplicates, now)
+        };
+        match decision {
+            Flooded::Drop(reason) => return Err(reason),
+            Flooded::Deliver => {}
+            Flooded::DeliverAndPassOn => self.pass_on(header, bytes, from, forwarding),
+        }
+        self.deliver(&frame, None, header.network, header.origin, forwarding)
+    }
+
+    fn pass_on(
+        &mut self,
+        header: FloodHeader,
+        frame: &[u8],
+        from: PeerName,
+        forwarding: &Forwarding,
+    ) {
+        let onward = FloodHeader {
+            hops: header.hops.saturating_sub(1),
+            ..header
+        };
+        for egress in forwarding
+            .flood_to(header.origin)
+            .iter()
+            .filter(|e| e.peer != from)
+        {
+            self.pass(egress, &onward.emit(), frame);
+        }
+    }
+
+    fn pass(&mut self, egress: &Arc<Egress>, header: &[u8], frame: &[u8]) {
+        add(&self.shared.counters.frames_relayed, 1);
+        let write = |room: &mut [u8]| room.copy_from_slice(frame);
+        self.relay
+            .push(self.shared, egress, header, frame.len(), write);
+    }
+
+    fn deliver(
+        &mut self,
+        frame: &Frame<'_>,
+        unfinished: Option<Partial>,
+        network: Network,
+        source: PeerName,
+        forwarding: &Forwarding,
+    ) -> Result<(), DropReason> {
+        self.arrive(frame, network, source, forwarding)?;
+        // Frames of different networks must not be coalesced.
+        if network != self.network {
+            self.flush(forwarding);
+            self.network = network;
+        }
+        self.coalescer.push(frame.bytes(), unfinished, |coalesced| {
+            self.injector.inject(network, coalesced, forwarding)
+        });
+        Ok(())
+    }
+
+    /// Notes the source of a frame from another host, unless this host is not in its network.
+    fn arrive(
+        &self,
+        frame: &Frame<'_>,
+        network: Network,
+        source: PeerName,
+        forwarding: &Forwarding,
+    ) -> Result<(), DropReason> {
+        let tap = self.shared.tap_of(network, forwarding);
+        tap.ok_or(DropReason::UnknownNetwork)?;
+        let (mac, at) = (frame.src(), Location::Peer(source));
+        if forwarding.macs.is_news(network, mac, at) {
+            self.shared.report_mac(Sighting { network, mac, at });
+        }
+        Ok(())
+    }
+
+    /// Delivers the frames waiting to be coalesced.
+    pub(super) fn flush(&mut self, forwarding: &Forwarding) {
+        self.coalescer
+            .flush(|frame| self.injector.inject(self.network, frame, forwarding));
+    }
+
+    /// Delivers the super-frames that are held.
+    pub(super) fn release(&mut self, held: &mut Held<'_>, forwarding: &Forwarding) {
+        self.injector.release(held, forwarding);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, UdpSocket};
+
+    use super::*;
+    use crate::batch::tests::{in_namespace, shared};
+
+    #[test]
+    fn a_frame_does_not_wait_as_long_as_others_keep_coming() {
+        in_namespace(|| {
+            let (shared, _reports) = shared(UdpSocket::bind("10.9.0.1:0").unwrap());
+            let [source, destination] =
+                [2, 1].map(|last| PeerName::from_bytes([2, 0, 0, 0, 0, last]));
+            let forwarding = Forwarding::empty(destination, Ipv4Addr::LOCALHOST);
+            let header = UnicastHeader {
+                hops: 1,
+                unfinished: true,
+                network: Network::DEFAULT,
+                source,
+                destination,
+            };
+            // TCP over IPv6, with eight bytes of data.
+            let mut frame = [0; 14 + 40 + 20 + 8];
+            frame[..14].copy_from_slice(&[2, 0, 0, 0, 0, 8, 2, 0, 0, 0, 0, 9, 0x86, 0xdd]);
+            frame[14..22].copy_from_slice(&[0x60, 0, 0, 0, 0, 28, 6, 64]);
+            frame[14 + 40 + 12..][..2].copy_from_slice(&[0x50, 0x10]);
+            let mut delivery = Delivery::new(&shared);
+            let message = Message::Unicast(header, &frame);
+            delivery.message(message, source, &forwarding).unwrap();
+            for _ in 0..MAX_RECEIVES {
+                assert!(delivery.is_waiting());
+                delivery.end_receive(false, &forwarding);
+            }
+            assert!(!delivery.is_waiting());
+        });
+    }
+}

@@ -1,0 +1,412 @@
+//! The two packet-processing loops, on plain OS threads.
+//!
+//! ```text
+//!  bridge ─ TAP ─▶ capture ─ decide ─ segment ─ seal ─▶ UDP      (threads "weft-capture")
+//!  further TAPs ─▶ the same, one thread for all                  (thread "weft-networks")
+//!  bridge ◀─ TAP ─ inject ◀─ coalesce ◀─ decide ◀─ open ◀─ UDP   (threads "weft-receive", relay too)
+//! ```
+//!
+//! The control side owns all state. The loops read an immutable [`Forwarding`] snapshot, which the control side
+//! replaces on every change. They report events (a new MAC, a heartbeat, a key due for rotation) through a bounded,
+//! non-blocking queue. So no frame allocates or waits for the control side, and a slow control side only loses reports.
+//!
+//! Each queue of the default network's TAP has a thread that blocks in the read, which is fastest; one more thread
+//! polls the TAPs of all other networks. There are as many sockets as queues, each with a thread. The kernel spreads
+//! flows over the queues and neighbours over the sockets, so each flow stays in order.
+//!
+//! Both loops batch: a super-frame gets one forwarding decision and is sent in one system call, and frames that arrive
+//! together are written to the TAP together. Short frames that arrive singly are forwarded before the next read. On the
+//! wire each frame is sealed separately, except for large TCP segments, which are sealed once. While short requests and
+//! replies alternate, a receive thread serves both directions.
+//!
+//! Every dropped frame and datagram is counted under its [`DropReason`].
+
+#![forbid(unsafe_code)]
+
+mod activity;
+mod batch;
+mod capture;
+mod deliver;
+mod exchange;
+mod forwarding;
+mod frame_buffer;
+mod handover;
+mod incoming;
+mod inject;
+mod loss;
+mod polling;
+mod priority_boost;
+mod receive;
+mod receivers;
+mod send;
+mod sources;
+mod standing_queue;
+#[cfg(test)]
+mod tests;
+mod yielding;
+
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::num::NonZeroUsize;
+use std::process;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use dashmap::DashSet;
+use tokio::sync::mpsc;
+use weft_linux::datagrams::send_from;
+use weft_linux::tap::Tap;
+use weft_linux::taps::Waker;
+use weft_linux::udp::{bind_beside, is_too_long};
+use weft_router::ConnId;
+use weft_router::frames::drop_reason::DropReason;
+use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
+use weft_router::frames::macs::table::Location;
+use weft_router::frames::session::SendSession;
+use weft_wire::message::{HEARTBEAT_LEN, Heartbeat, PROBE_LEN, Probe};
+use weft_wire::packet::{HEADER_LEN, OVERHEAD, ReceiverIndex, TAG_LEN};
+use weft_wire::{MacAddr, Network};
+
+pub use activity::{Activity, GotResponse};
+pub use forwarding::{ByPeer, Destinations, Egress, Forwarding, PeerRoute, Taps};
+use handover::Handover;
+pub use incoming::Receiver;
+use receivers::Receivers;
+use sources::Sources;
+
+/// Capacity of the report queue. Excess reports are dropped (a MAC is reported again with its next frame, and a
+/// heartbeat is resent by its sender).
+const MAX_REPORTS: usize = 1024;
+/// The exit code when a loop fails, the same as for a panic.
+const FAILED: i32 = 101;
+/// The longest a receive thread sleeps. It keeps retired keys until it wakes.
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A frame shorter than this that arrives alone, after another one that did, is probably a request or a reply. It is
+/// forwarded before checking for more frames, since that check is a system call.
+const SHORT: usize = 1024;
+/// The largest datagram and the largest frame, with room for every header.
+const BUFFER: usize = 65_536 + 256;
+
+/// An event that the loops report to the control side.
+#[derive(Debug)]
+pub enum Report {
+    /// A source MAC was seen where the table does not have it.
+    Seen(Sighting),
+    /// An authentic heartbeat.
+    Heartbeat {
+        /// The connection.
+        conn: ConnId,
+        /// Where it came from.
+        from: SocketAddr,
+        /// Its contents.
+        heartbeat: Heartbeat,
+    },
+    /// The authentic answer to a probe.
+    Probed {
+        /// The connection.
+        conn: ConnId,
+        /// Its contents.
+        answer: Probe,
+    },
+    /// The kernel refuses to send datagrams of this size to the connection's peer.
+    TooLong {
+        /// The connection.
+        conn: ConnId,
+        /// The size in bytes.
+        size: usize,
+    },
+    /// A session has reached its key's usage limit.
+    RekeyDue {
+        /// The connection.
+        conn: ConnId,
+    },
+}
+
+/// A MAC, and where it was seen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Sighting {
+    /// The network that the frame is in.
+    pub network: Network,
+    /// The frame's source.
+    pub mac: MacAddr,
+    /// This host or a peer.
+    pub at: Location,
+}
+
+/// A handle to the running loops.
+pub struct DataPlane {
+    shared: Arc<Shared>,
+}
+
+/// State shared by both loops and the control side.
+struct Shared {
+    /// The socket that all threads send on.
+    socket: UdpSocket,
+    /// The default network's.
+    tap: Tap,
+    /// One for each receive thread.
+    handovers: Box<[Handover]>,
+    /// Wakes the thread that polls the other networks' TAPs when that set changes.
+    waker: Waker,
+    forwarding: ArcSwap<Forwarding>,
+    receivers: Receivers,
+    sources: Sources,
+    counters: Counters,
+    /// Numbers the frames we flood, in whatever network.
+    floods: FloodNumber,
+    /// Flooded frames already received from any neighbour.
+    duplicates: Mutex<DuplicateFilter>,
+    /// Numbers fragmented frames; no neighbour sees a number twice while it matters.
+    splits: AtomicU32,
+    reports: mpsc::Sender<Report>,
+    /// MACs reported but not yet handled, so that a burst from one MAC causes one report.
+    news: DashSet<Sighting>,
+}
+
+/// Frames and datagrams, counted since the start.
+#[derive(Default)]
+pub struct Counters {
+    /// Frames captured from local containers.
+    pub frames_captured: AtomicU64,
+    /// Frames delivered to local containers.
+    pub frames_injected: AtomicU64,
+    /// Frames that were passed on from one peer to another.
+    pub frames_relayed: AtomicU64,
+    /// ARP requests and neighbour solicitations that we answered.
+    pub arp_replies: AtomicU64,
+    /// Frames fragmented because they were too long for a path.
+    pub frames_fragmented: AtomicU64,
+    /// Frames reassembled from fragments.
+    pub frames_reassembled: AtomicU64,
+    /// Lost pieces that were rebuilt from parity.
+    pub pieces_repaired: AtomicU64,
+    /// Packets that were delivered in place of several super-frames.
+    pub big_tcp_packets: AtomicU64,
+    /// Bytes of `frames_captured`.
+    pub bytes_captured: AtomicU64,
+    /// Bytes of `frames_injected`.
+    pub bytes_injected: AtomicU64,
+    /// Datagrams sent.
+    pub datagrams_sent: AtomicU64,
+    /// Datagrams received.
+    pub datagrams_received: AtomicU64,
+    /// Datagrams meant to be sent in one call, which had to be sent one by one.
+    pub gso_fallbacks: AtomicU64,
+    drops: [AtomicU64; DropReason::ALL.len()],
+}
+
+impl Counters {
+    fn drop(&self, reason: DropReason, count: usize) {
+        if let Some(counter) = self.drops.get(reason.index()) {
+            add(counter, count);
+        }
+    }
+
+    /// Bytes captured and injected.
+    fn bytes(&self) -> u64 {
+        let captured = self.bytes_captured.load(Ordering::Relaxed);
+        captured.wrapping_add(self.bytes_injected.load(Ordering::Relaxed))
+    }
+
+    /// The drop count for each reason.
+    pub fn drops(&self) -> impl Iterator<Item = (DropReason, u64)> + '_ {
+        let counts = self.drops.iter().map(|c| c.load(Ordering::Relaxed));
+        DropReason::ALL.into_iter().zip(counts)
+    }
+}
+
+/// Starts a data-plane thread. If it ever ends, so does the process, and the service manager restarts it: without this
+/// thread a router would look healthy and forward nothing.
+fn start(name: &'static str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    struct Over(&'static str);
+    impl Drop for Over {
+        fn drop(&mut self) {
+            tracing::error!("the thread {} has failed: the router ends", self.0);
+            process::exit(FAILED);
+        }
+    }
+    let run = move || {
+        let _over = Over(name);
+        run();
+    };
+    thread::Builder::new().name(name.to_owned()).spawn(run)?;
+    Ok(())
+}
+
+fn add(counter: &AtomicU64, n: usize) {
+    counter.fetch_add(n as u64, Ordering::Relaxed);
+}
+
+/// The default number of threads per direction: one per four processors, which leaves most to the containers, and at
+/// most four, which is how many packets a neighbour reassembles at a time.
+pub fn default_threads() -> NonZeroUsize {
+    let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    NonZeroUsize::new((processors / 4).min(4)).unwrap_or(NonZeroUsize::MIN)
+}
+
+impl DataPlane {
+    /// Starts the loops on the default network's TAP and a bound UDP socket: a capture thread and a receive thread for
+    /// each of the TAP's queues.
+    ///
+    /// # Errors
+    /// A thread cannot be started, or there are no descriptors left.
+    pub fn start(
+        tap: Tap,
+        socket: UdpSocket,
+        first: Forwarding,
+        flood_start: u32,
+    ) -> io::Result<(Self, mpsc::Receiver<Report>)> {
+        let (reports, reported) = mpsc::channel(MAX_REPORTS);
+        let shared = Arc::new(Shared::new(tap, socket, first, flood_start, reports)?);
+        for queue in 0..shared.tap.queues().len() {
+            let socket = match queue {
+                0 => shared.socket.try_clone()?,
+                _ => bind_beside(&shared.socket)?,
+            };
+            socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
+            let (capture, receive) = (shared.clone(), shared.clone());
+            start("weft-capture", move || capture::run(&capture, queue))?;
+            start("weft-receive", move || {
+                receive::run(&receive, &socket, queue)
+            })?;
+        }
+        let networks = shared.clone();
+        start("weft-networks", move || capture::run_further(&networks))?;
+        Ok((Self { shared }, reported))
+    }
+
+    /// Replaces the forwarding snapshot.
+    pub fn set_forwarding(&self, forwarding: Forwarding) {
+        let taps = forwarding.taps.clone();
+        let before = self.shared.forwarding.swap(Arc::new(forwarding));
+        if !Arc::ptr_eq(&before.taps, &taps) {
+            self.shared.waker.wake();
+        }
+    }
+
+    /// Accepts datagrams with this receiver index.
+    pub fn install(&self, index: ReceiverIndex, receiver: Receiver) {
+        self.shared.receivers.insert(index, receiver);
+    }
+
+    /// Stops accepting datagrams with this receiver index.
+    pub fn retire(&self, index: ReceiverIndex) {
+        self.shared.receivers.remove(|other, _| other == index);
+    }
+
+    /// Stops accepting datagrams on this connection.
+    pub fn uninstall(&self, conn: ConnId) {
+        self.shared.receivers.remove(|_, other| other == conn);
+    }
+
+    /// Marks a sighting as handled, so that it can be reported again.
+    pub fn heard(&self, sighting: &Sighting) {
+        self.shared.news.remove(sighting);
+    }
+
+    /// Sends a heartbeat through a session.
+    pub fn send_heartbeat(&self, session: &SendSession, to: SocketAddr, heartbeat: Heartbeat) {
+        self.shared.send_short(session, to, &heartbeat.emit());
+    }
+
+    /// Sends a probe, padded to its stated size, through a session. Returns whether it fits the MTU of this host's
+    /// links.
+    pub fn send_probe(&self, session: &SendSession, to: SocketAddr, probe: Probe) -> bool {
+        let mut datagram = vec![0; usize::from(probe.size).max(PROBE_LEN + OVERHEAD)];
+        if let Some(message) = datagram.get_mut(HEADER_LEN..HEADER_LEN + PROBE_LEN) {
+            message.copy_from_slice(&probe.emit());
+        }
+        let sent = self.shared.seal_and_send(session, to, &mut datagram);
+        !sent.is_err_and(|error| is_too_long(&error))
+    }
+
+    /// The traffic counters.
+    pub fn counters(&self) -> &Counters {
+        &self.shared.counters
+    }
+}
+
+impl Shared {
+    fn new(
+        tap: Tap,
+        socket: UdpSocket,
+        first: Forwarding,
+        flood_start: u32,
+        reports: mpsc::Sender<Report>,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            socket,
+            handovers: tap.queues().iter().map(|_| Handover::default()).collect(),
+            tap,
+            waker: Waker::new()?,
+            forwarding: ArcSwap::from_pointee(first),
+            receivers: Receivers::default(),
+            sources: Sources::default(),
+            counters: Counters::default(),
+            floods: FloodNumber::starting_at(flood_start),
+            duplicates: Mutex::default(),
+            splits: AtomicU32::new(0),
+            reports,
+            news: DashSet::new(),
+        })
+    }
+
+    /// Sends a message that is no longer than a heartbeat, without waiting.
+    fn send_short(&self, session: &SendSession, to: SocketAddr, message: &[u8]) {
+        let mut room = [0; HEARTBEAT_LEN + OVERHEAD];
+        let end = HEADER_LEN + message.len();
+        if let Some(place) = room.get_mut(HEADER_LEN..end) {
+            place.copy_from_slice(message);
+        }
+        if let Some(datagram) = room.get_mut(..end + TAG_LEN) {
+            if self.seal_and_send(session, to, datagram).is_err() {
+                self.counters.drop(DropReason::SendFailed, 1);
+            }
+        }
+    }
+
+    /// Seals a datagram laid out as header, message, tag, and sends it without waiting.
+    fn seal_and_send(
+        &self,
+        session: &SendSession,
+        to: SocketAddr,
+        datagram: &mut [u8],
+    ) -> io::Result<()> {
+        if let Err(reason) = session.seal(datagram) {
+            self.counters.drop(reason, 1);
+            return Ok(());
+        }
+        send_from(&self.socket, datagram, self.sources.way(to))?;
+        add(&self.counters.datagrams_sent, 1);
+        Ok(())
+    }
+
+    /// The TAP of a network, if this host is in it.
+    fn tap_of<'a>(&'a self, network: Network, forwarding: &'a Forwarding) -> Option<&'a Tap> {
+        if network == Network::DEFAULT {
+            Some(&self.tap)
+        } else {
+            forwarding.taps.get(&network).map(|tap| &**tap)
+        }
+    }
+
+    /// Reports to the control side, unless the queue is full.
+    fn report(&self, report: Report) {
+        let _ = self.reports.try_send(report);
+    }
+
+    /// Reports a MAC, unless it is already queued. Half of the queue is always reserved for heartbeats and other
+    /// reports.
+    fn report_mac(&self, sighting: Sighting) {
+        let has_room = self.reports.capacity() > self.reports.max_capacity() / 2;
+        if has_room
+            && self.news.insert(sighting)
+            && self.reports.try_send(Report::Seen(sighting)).is_err()
+        {
+            self.news.remove(&sighting);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Handles a captured frame or super-frame: decides once where it goes, and sends it sealed, in batches.
+
+use weft_linux::tap::{HEADER_LEN, Tap};
+use weft_router::frames::drop_reason::DropReason;
+use weft_router::frames::macs::table::Location;
+use weft_router::frames::offload::{HEADROOM, Segmenter, VnetHeader, payload_size, unpadded};
+use weft_router::frames::pieces::Cut;
+use weft_router::frames::switch::{self, Captured};
+use weft_wire::message::{FloodHeader, HOP_LIMIT, UnicastHeader};
+use weft_wire::packet::{self, TAG_LEN};
+use weft_wire::resolution::Answer;
+use weft_wire::{Frame, Network};
+
+use super::activity::Sending;
+use super::batch::Batch;
+use super::forwarding::Forwarding;
+use super::{BUFFER, Egress, Shared, Sighting, add};
+
+/// Shorter super-frames are sent frame by frame, so that several share a system call.
+const MIN_WHOLE: usize = 16 * 1024;
+/// The header of a frame that is complete as it is.
+const NO_OFFLOAD: [u8; HEADER_LEN] = [0; HEADER_LEN];
+
+/// Captured frames waiting to be sent.
+pub(super) struct Sender<'a> {
+    shared: &'a Shared,
+    batch: Batch,
+    /// A flooded frame, of which each neighbour gets a copy.
+    flooded: Vec<u8>,
+}
+
+impl<'a> Sender<'a> {
+    pub(super) fn new(shared: &'a Shared) -> Self {
+        Self {
+            shared,
+            batch: Batch::new(),
+            flooded: vec![0; BUFFER],
+        }
+    }
+
+    /// Forwards a padded frame from a network's TAP.
+    pub(super) fn send(
+        &mut self,
+        forwarding: &Forwarding,
+        (network, tap): (Network, &Tap),
+        vnet: VnetHeader,
+        padded: &mut [u8],
+    ) {
+        let counters = &self.shared.counters;
+        let bytes = unpadded(padded);
+        let (Ok(frame), Ok(segmenter)) = (Frame::new_checked(bytes), Segmenter::new(vnet, bytes))
+        else {
+            return counters.drop(DropReason::MalformedFrame, 1);
+        };
+        add(&counters.frames_captured, segmenter.frames());
+        add(&counters.bytes_captured, bytes.len());
+        let (mac, at) = (frame.src(), Location::Local);
+        if forwarding.macs.is_news(network, mac, at) {
+            self.shared.report_mac(Sighting { network, mac, at });
+        }
+        match switch::decide_captured(&frame, network, &forwarding.view()) {
+            Captured::Drop(reason) => counters.drop(reason, segmenter.frames()),
+            Captured::Forward(destination) => {
+                let header = UnicastHeader {
+                    hops: HOP_LIMIT,
+                    unfinished: false,
+                    network,
+                    source: forwarding.us,
+                    destination,
+                };
+                let Some(way) = forwarding.peer_routes.get(&destination) else {
+                    return counters.drop(DropReason::NoRoute, segmenter.frames());
+                };
+                if let Some(demand) = &way.demand {
+                    demand.note_sent();
+                }
+                match whole(&way.egress, vnet, bytes) {
+                    Some((cut, size)) => {
+                        let head = header.emit_super_frame(size);
+                        if let Some(room) = padded.get_mut(packet::HEADER_LEN..HEADROOM) {
+                            room.copy_from_slice(&head);
+                            self.batch
+                                .push_packet(self.shared, &way.egress, padded, cut);
+                        }
+                    }
+                    None => self
+                        .batch
+                        .push_frames(self.shared, &way.egress, header, segmenter),
+                }
+            }
+            Captured::Flood => match forwarding.answer(&frame, network) {
+                Some(answer) => self.answer(tap, &answer),
+                None => self.flood(forwarding, network, segmenter),
+            },
+        }
+    }
+
+    /// Sends what is waiting for more.
+    pub(super) fn flush(&mut self) {
+        self.batch.flush(self.shared);
+    }
+
+    /// Answers a container's ARP request or neighbour solicitation on the owner's behalf.
+    fn answer(&self, tap: &Tap, answer: &Answer) {
+        let counters = &self.shared.counters;
+        match tap.send(&NO_OFFLOAD, answer.bytes()) {
+            Ok(()) => add(&counters.arp_replies, 1),
+            Err(_) => counters.drop(DropReason::TapFull, 1),
+        }
+    }
+
+    fn flood(&mut self, forwarding: &Forwarding, network: Network, mut segmenter: Segmenter<'_>) {
+        while let Some(len) = segmenter.next_len() {
+            let Some(frame) = self.flooded.get_mut(..len) else {
+                return self.shared.counters.drop(DropReason::MalformedFrame, 1);
+            };
+            segmenter.write_next(frame);
+            let header = FloodHeader {
+                hops: HOP_LIMIT,
+                network,
+                origin: forwarding.us,
+                number: self.shared.floods.next(),
+            };
+            let header = header.emit();
+            for egress in forwarding.flood_to(forwarding.us) {
+                let write = |room: &mut [u8]| room.copy_from_slice(frame);
+                self.batch.push(self.shared, egress, &header, len, write);
+            }
+        }
+    }
+}
+
+/// If a super-frame should be sent to a neighbour whole, returns how to cut it and the payload size of each frame
+/// that it represents.
+fn whole(egress: &Egress, header: VnetHeader, frame: &[u8]) -> Option<(Cut, u16)> {
+    if frame.len() < MIN_WHOLE || !egress.joins || egress.activity.sending() == Sending::Segmented {
+        return None;
+    }
+    let cut = Cut::new(HEADROOM + frame.len() + TAG_LEN, egress.limit)?;
+    Some((cut, payload_size(header, frame)?))
+}

@@ -1,0 +1,138 @@
+//! The loops with real TAPs, in a network namespace of their own.
+
+use std::net::{Ipv4Addr, UdpSocket};
+use std::process::Command;
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use weft_linux::Netlink;
+use weft_linux::bridge::{BridgeConfig, enslave_tap, ensure_bridge};
+use weft_linux::netns::{NetNs, run_in};
+use weft_linux::tap::{HEADER_LEN, Tap};
+use weft_router::frames::drop_reason::DropReason;
+use weft_router::frames::offload::super_frame_header;
+use weft_wire::{MacAddr, Network, PeerName};
+
+use super::{DataPlane, Forwarding, Taps};
+
+const FRAMES: u64 = 500;
+
+/// As on kernels that cannot read a TAP without waiting: there the loops once rested after each frame.
+#[test]
+fn frames_are_captured_at_once_the_older_way_too() {
+    in_namespace(async |netlink| {
+        let taps = ["weft-tap", "blue-tap"].map(|name| Tap::attach(name).unwrap());
+        let [tap, blue] = taps.map(|tap| tap.older_way().unwrap());
+        let senders = ["one", "two"].map(|name| Tap::attach(name).unwrap());
+        bridge(&netlink, "weft", ["weft-tap", "one"]).await;
+        bridge(&netlink, "blue", ["blue-tap", "two"]).await;
+        let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
+        let mut first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
+        let number = Network::from_bytes([0, 0, 7]);
+        first.taps = Taps::from([(number, blue.into())]).into();
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (data, _reports) = DataPlane::start(tap, socket, first, 0).unwrap();
+
+        let captured = || data.counters().frames_captured.load(Ordering::Relaxed);
+        for sender in senders {
+            let before = captured();
+            let deadline = Instant::now() + Duration::from_secs(10);
+            let mut frame = vec![0xff; 60];
+            frame[6..14].copy_from_slice(&[2, 0, 0, 0, 0, 5, 0x88, 0xb5]);
+            while captured() < before + FRAMES {
+                assert!(
+                    Instant::now() < deadline,
+                    "{} of {FRAMES}",
+                    captured() - before
+                );
+                sender.send(&[0; HEADER_LEN], &frame).unwrap();
+                // One by one: what comes together was taken together always.
+                thread::sleep(Duration::from_micros(100));
+            }
+        }
+    });
+}
+
+#[test]
+fn two_flows_that_fill_the_queue_lose_one_super_frame() {
+    const SUPER_FRAMES: u64 = 200;
+    const SEGMENTS: u64 = 60;
+    in_namespace(async |netlink| {
+        let [tap, sender] = ["weft-tap", "sender"].map(|name| Tap::attach(name).unwrap());
+        bridge(&netlink, "weft", ["weft-tap", "sender"]).await;
+        // TCP over IPv6, with a thousand bytes in each segment.
+        let mut frame = vec![
+            2, 0, 0, 0, 0, 8, 2, 0, 0, 0, 0, 5, 0x86, 0xdd, 0x60, 0, 0, 0,
+        ];
+        frame.extend((20 + 1000 * SEGMENTS as u16).to_be_bytes());
+        frame.extend([6, 64].iter().chain(&[0xfd; 32]));
+        frame.extend([0, 0, 0, 80, 0, 0, 0, 0, 0, 0, 0, 1, 0x50, 0x10, 1, 0]);
+        frame.resize(14 + 40 + 20 + 1000 * SEGMENTS as usize, 0);
+        let header = super_frame_header(&frame, 1000).unwrap().emit();
+        // 12 MB wait before the loops start.
+        for number in 0..SUPER_FRAMES {
+            frame[14 + 40 + 1] = (number % 2) as u8;
+            sender.send(&header, &frame).unwrap();
+        }
+        let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
+        let first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (data, _reports) = DataPlane::start(tap, socket, first, 0).unwrap();
+
+        let captured = || data.counters().frames_captured.load(Ordering::Relaxed);
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while captured() < (SUPER_FRAMES - 1) * SEGMENTS {
+            assert!(Instant::now() < deadline, "{} captured", captured());
+            thread::sleep(Duration::from_millis(1));
+        }
+        let drops: Vec<_> = data.counters().drops().collect();
+        assert!(
+            drops.contains(&(DropReason::Congestion, SEGMENTS)),
+            "{drops:?}"
+        );
+    });
+}
+
+/// Creates a bridge with the router's TAP and one to send from.
+async fn bridge(netlink: &Netlink, name: &str, [tap, sender]: [&str; 2]) {
+    let config = BridgeConfig {
+        name: name.to_owned(),
+        mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 9]),
+        mtu: 1376,
+    };
+    ensure_bridge(netlink, &config).await.unwrap();
+    enslave_tap(netlink, tap, name).await.unwrap();
+    netlink.set_master(sender, name).await.unwrap();
+    netlink.set_up(sender).await.unwrap();
+}
+
+/// What this very program does when it is run for the test below.
+const TASK: &str = "WEFT_TEST_LOOP";
+
+#[test]
+fn a_loop_that_fails_ends_the_process() {
+    if std::env::var_os(TASK).is_some() {
+        super::start("weft-capture", || panic!("on purpose")).unwrap();
+        thread::sleep(Duration::from_secs(60));
+        return;
+    }
+    let program = std::env::current_exe().unwrap();
+    let name = "tests::a_loop_that_fails_ends_the_process";
+    let mut command = Command::new(program);
+    let ended = command.args(["--exact", name]).env(TASK, "1").output();
+    assert_eq!(ended.unwrap().status.code(), Some(super::FAILED));
+}
+
+fn in_namespace(test: impl AsyncFnOnce(Netlink) + Send) {
+    if !nix::unistd::geteuid().is_root() {
+        assert!(std::env::var_os("CI").is_none(), "this test needs root");
+        return;
+    }
+    run_in(&NetNs::create().unwrap(), || {
+        let runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = { runtime }.enable_all().build().unwrap();
+        runtime.block_on(async { test(Netlink::new().unwrap()).await });
+    })
+    .unwrap();
+}

@@ -1,0 +1,2 @@
+//! What a host's kernel should hold.
+#![forbid(unsafe_code)]

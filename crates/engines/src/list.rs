@@ -1,0 +1,209 @@
+//! The interfaces that this host has on the network, as `weft ps` shows them.
+//!
+//! Addresses are read from the interfaces, not from the router's records, because this command is used to investigate
+//! when the two disagree.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use weft_api::report::{Mac, Report};
+use weft_api::{CallError, Cidr, Client, ContainerId};
+use weft_linux::attach::InterfaceView;
+use weft_linux::netns::NetNs;
+use weft_wire::MacAddr;
+
+use crate::attach::{IFNAME, addresses_of};
+use crate::calls::held;
+use crate::docker::{Docker, DockerError};
+use crate::{Container, ParseTargetError, Target, cni};
+
+/// One interface on the network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listed {
+    /// The container as it was named; by its short id if it was not.
+    pub container: String,
+    /// The interface's address.
+    pub mac: MacAddr,
+    /// Its IP addresses.
+    pub addresses: Vec<Cidr>,
+}
+
+/// Whose interfaces are meant.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Which {
+    /// The host's own, which it has by `weft expose`.
+    Host,
+    /// Those of a container.
+    Container(Target),
+}
+
+impl FromStr for Which {
+    type Err = ParseTargetError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            ContainerId::EXPOSE => Ok(Self::Host),
+            container => container.parse().map(Self::Container),
+        }
+    }
+}
+
+/// The interfaces of these, or of the host and all containers that run on it. A container that is not on
+/// the network is left out.
+pub async fn list(client: &Client, which: &[Which]) -> anyhow::Result<Vec<Listed>> {
+    if which.is_empty() {
+        return all(client).await;
+    }
+    let mut listed = Vec::new();
+    for which in which {
+        let target = match which {
+            Which::Host => {
+                listed.push(host(&client.status().await?));
+                continue;
+            }
+            Which::Container(target) => target,
+        };
+        let found = Container::find(target).await?;
+        if let Some(ns) = &found.ns {
+            listed.extend(interfaces(&target.to_string(), ns).await?);
+        }
+    }
+    Ok(listed)
+}
+
+/// The host, then every container that Docker runs or that holds an address.
+async fn all(client: &Client) -> anyhow::Result<Vec<Listed>> {
+    let report = match client.status().await {
+        Err(error @ CallError::NotRunning { .. }) => return of_docker(error).await,
+        answered => answered?,
+    };
+    match Docker::open().await {
+        Ok(docker) => of_holders(&report, Some(&docker)).await,
+        Err(DockerError::Absent { .. }) => of_holders(&report, None).await,
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Docker's containers, whose interfaces are there without a router too. Without Docker there is only that to say.
+async fn of_docker(no_router: CallError) -> anyhow::Result<Vec<Listed>> {
+    let Ok(docker) = Docker::open().await else {
+        return Err(no_router.into());
+    };
+    of_containers(docker.running().await?, Some(&docker)).await
+}
+
+async fn of_containers(
+    ids: impl IntoIterator<Item = ContainerId>,
+    docker: Option<&Docker>,
+) -> anyhow::Result<Vec<Listed>> {
+    let mut listed = Vec::new();
+    for id in ids {
+        // One that ended since, or is the host's own, has nothing to show.
+        if let Some(Container { ns: Some(ns), .. }) = Container::of_id(&id, docker).await {
+            listed.extend(interfaces(id.short(), &ns).await?);
+        }
+    }
+    Ok(listed)
+}
+
+async fn of_holders(report: &Report, docker: Option<&Docker>) -> anyhow::Result<Vec<Listed>> {
+    let mut ids: BTreeSet<ContainerId> = held(report).into_keys().cloned().collect();
+    if let Some(docker) = docker {
+        ids.extend(docker.running().await?);
+    }
+    let mut listed = vec![host(report)];
+    listed.extend(of_containers(ids, docker).await?);
+    listed.extend(attached_by_cni(report));
+    Ok(listed)
+}
+
+/// Containers of podman and others, whose namespaces only their engines know: as the router has them.
+fn attached_by_cni(report: &Report) -> Vec<Listed> {
+    let mut attached = held(report);
+    attached.retain(|id, _| id.as_str().starts_with(cni::PREFIX));
+    let listed = attached.into_iter().filter_map(|(id, addresses)| {
+        let has = |mac: &&Mac| {
+            addresses
+                .iter()
+                .any(|cidr| mac.addresses.contains(&cidr.addr()))
+        };
+        Some(Listed {
+            container: id.short().to_owned(),
+            mac: report.router.macs.iter().find(has)?.mac,
+            addresses,
+        })
+    });
+    listed.collect()
+}
+
+/// The host: its bridge has the address made from the router's name.
+fn host(report: &Report) -> Listed {
+    let exposed = held(report).remove(&ContainerId::expose());
+    Listed {
+        container: ContainerId::EXPOSE.to_owned(),
+        mac: report.router.name.to_mac(),
+        addresses: exposed.unwrap_or_default(),
+    }
+}
+
+async fn interfaces(container: &str, ns: &NetNs) -> anyhow::Result<Vec<Listed>> {
+    let views = weft_linux::attach::inspect(ns, IFNAME).await?;
+    let listed = |view: &InterfaceView| Listed {
+        container: container.to_owned(),
+        mac: view.mac,
+        addresses: addresses_of(view).collect(),
+    };
+    Ok(views.iter().map(listed).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::attach::{AttachOptions, attach};
+    use crate::testing::{FakeRouter, Netns, cidr, container, on_a_host};
+
+    #[test]
+    fn the_host_comes_first_and_then_whoever_has_an_interface() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let Netns { target, .. } = &container();
+            let unattached = container();
+            let options = AttachOptions {
+                name: None,
+                multicast_route: false,
+                dns: false,
+                ..AttachOptions::default()
+            };
+            let done = attach(&router.client, target, &[], &options).await;
+            let addresses = done.unwrap().addresses;
+            let exposed = vec![cidr("10.32.0.200/16")];
+            router
+                .books()
+                .held
+                .insert(ContainerId::expose(), exposed.clone());
+
+            let listed = of_holders(&router.client.status().await.unwrap(), None).await;
+            let [host, one] = &listed.unwrap()[..] else {
+                panic!("two are on the network");
+            };
+            assert_eq!(host.container, "weft:expose");
+            assert_eq!(
+                (host.mac.to_string().as_str(), &host.addresses),
+                ("02:00:00:00:00:01", &exposed)
+            );
+            assert_eq!(one.addresses, addresses);
+
+            let listed = list(
+                &router.client,
+                &[target.clone(), unattached.target.clone()].map(Which::Container),
+            )
+            .await
+            .unwrap();
+            assert_eq!(listed.len(), 1);
+            assert_eq!(
+                (&listed[0].container, listed[0].mac),
+                (&target.to_string(), one.mac)
+            );
+        });
+    }
+}

@@ -1,0 +1,211 @@
+//! The Docker network plugin: `docker run --net weft`, `docker network create -d weft`.
+//!
+//! dockerd calls us over a unix socket, using the protocol in `protocol`; the socket's server passes each call to
+//! [`Plugin::answer`]. Addresses and names come from the router's API. Interfaces are created here, in the host's
+//! namespace, and dockerd moves them into the container.
+//!
+//! ```text
+//!   network create   RequestPool, RequestAddress (gateway, aux addresses), CreateNetwork
+//!   run, connect     RequestAddress, CreateEndpoint, Join
+//!   stop, disconnect Leave, DeleteEndpoint, ReleaseAddress
+//!   network rm       ReleaseAddress..., ReleasePool, DeleteNetwork
+//! ```
+//! dockerd waits indefinitely for each response, and a container whose call hangs can never be removed. So every call
+//! returns within [`ANSWER_TIMEOUT`], with an explanatory error if necessary. dockerd makes several calls in sequence
+//! before it serves clients, so once the router has timed out, later calls get a tenth of that time. Calls may be
+//! repeated after a crash of either side, or arrive out of order, so each is idempotent, and everything the plugin
+//! needs to know about a pool or endpoint is encoded in the ids.
+//!
+//! Nothing here may query Docker about the container that a call is for: it would deadlock.
+
+mod adopt;
+mod call;
+mod docker_network;
+mod driver;
+mod ipam;
+mod kept_addresses;
+mod known;
+mod link;
+mod network_options;
+mod pool;
+mod protocol;
+mod swarm;
+mod upkeep;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use thiserror::Error;
+use tokio::time::timeout;
+use weft_api::{CallError, Client};
+use weft_linux::NetlinkError;
+
+use crate::calls::hint;
+
+pub(crate) use adopt::adopt_endpoint;
+pub use docker_network::{DOCKER_NETWORK, remove_docker_network};
+use kept_addresses::KeptAddresses;
+pub(crate) use link::host_end;
+pub(crate) use network_options::NetworkOptions;
+use pool::Pool;
+pub use swarm::Role;
+use upkeep::Looks;
+pub use upkeep::{READY, keep};
+
+/// How long dockerd waits for an answer at most.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// After a timeout, the router gets 1/`PART` of that time to show that it responds again.
+const PART: u32 = 10;
+/// What this driver is called, in `docker network create -d weft`: the name of its socket.
+pub const DRIVER: &str = "weft";
+/// Where dockerd looks for plugins.
+const PLUGINS: &str = "/run/docker/plugins";
+
+/// Whether a driver of Docker's is this plugin: by the name of its socket, with tags and suffixes behind, or by that
+/// of a link to it.
+pub fn is_our_driver(name: &str) -> bool {
+    let link = Path::new(PLUGINS).join(format!("{name}.sock"));
+    let leads_to = || std::fs::read_link(link).is_ok_and(|to| to.ends_with("weft.sock"));
+    name.starts_with(DRIVER) || (!name.contains('/') && leads_to())
+}
+
+/// The id prefix under which the router holds addresses of Docker's networks.
+pub const HOLDER_PREFIX: &str = "docker:";
+/// The same for addresses that are set aside in a network and no container's.
+pub const RESERVED_PREFIX: &str = "docker-reserved:";
+
+/// The same for addresses that a swarm's manager has given to tasks, wherever they run.
+pub const SWARM_PREFIX: &str = "docker-swarm:";
+
+/// The plugin. It keeps no state that must survive a crash.
+#[derive(Debug)]
+pub struct Plugin {
+    router: Client,
+    role: Role,
+    time_limit: Duration,
+    /// Whether the last call to the router timed out.
+    silent: AtomicBool,
+    /// Pools of networks that are being made: since when. An address that is asked for there is no
+    /// container's.
+    fresh: Mutex<BTreeMap<String, Instant>>,
+    kept_addresses: KeptAddresses,
+    looks: Looks,
+}
+
+/// An answer to dockerd.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Answer {
+    /// HTTP status. Errors use 200 too, because only then does dockerd show their text unchanged.
+    pub status: u16,
+    /// JSON.
+    pub body: Vec<u8>,
+}
+
+/// Why a call was refused. dockerd shows this to the user.
+#[derive(Debug, Error)]
+pub(crate) enum PluginError {
+    #[error("weft: the request cannot be read: {0}")]
+    Request(#[from] serde_json::Error),
+    #[error("weft: {call} took longer than {limit:?}: see `weft status` and the router's log")]
+    Slow { call: String, limit: Duration },
+    #[error(
+        "weft: the router does not answer, in {0:?} now and for longer before: see `weft status` and the router's log"
+    )]
+    Silent(Duration),
+    #[error("weft: there was no address in {range} within {limit:?}: `weft status ipam` says why")]
+    NoAddress { range: String, limit: Duration },
+    #[error("weft: {0}{hint}", hint = hint(.0))]
+    Router(#[from] CallError),
+    #[error("weft: {0}")]
+    Pool(#[from] anyhow::Error),
+    #[error("weft: {0:?} is not an address")]
+    Address(String),
+    #[error("weft: {addr} is not in the network's subnet {}", .pool.subnet)]
+    Elsewhere {
+        addr: std::net::IpAddr,
+        pool: Box<Pool>,
+    },
+    #[error(
+        "weft: no range of IPv4 addresses is set (--ipalloc-range): name the subnet with --subnet"
+    )]
+    NoPool,
+    #[error(
+        "weft: no range of IPv6 addresses is set (--ipalloc-range): name an IPv6 subnet with --subnet, such as fd57:1::/64"
+    )]
+    NoPool6,
+    #[error(
+        "weft: Docker's own IPAM would give the same addresses on every host: add `--ipam-driver weft`"
+    )]
+    ForeignIpam,
+    #[error(
+        "weft: Docker does not take {0}, which this host has a route to or a name server in: name the subnet, with --subnet {0}"
+    )]
+    NotTaken(weft_api::Cidr),
+    #[error("weft: the option {name} must be {wanted}")]
+    Option { name: String, wanted: &'static str },
+    #[error(
+        "weft: -o com.docker.network.driver.mtu={asked} is not the MTU of all weft's networks, {ours}: leave it out, or start every router with --mtu {asked}"
+    )]
+    Mtu { asked: String, ours: u16 },
+    #[error("weft: -o weft.network: {0}")]
+    Key(#[from] weft_wire::NetworkKeyError),
+    #[error("weft: {0:?} cannot be the id of a network")]
+    Network(String),
+    #[error(
+        "weft: the router does not know this network of Docker's ({0}): it does within a minute, unless the plugin's log says why not"
+    )]
+    UnknownNetwork(String),
+    #[error("weft: {0}")]
+    Link(#[from] NetlinkError),
+    #[error("weft: there is no bridge {0}: is the router running? start it with `weft launch`")]
+    NoBridge(String),
+    #[error("weft: there is no interface for the endpoint {0}: start the container again")]
+    NoEndpoint(String),
+    #[error(
+        "weft: the container has {0} already, on an interface that Docker did not make, and cannot be in that subnet twice: `weft dns-add CONTAINER -h NAME` gives it a further name there"
+    )]
+    SameSubnet(weft_api::Cidr),
+    #[error("weft: {0:?} cannot be the id of an endpoint")]
+    Endpoint(String),
+    #[error("weft: {0:?} is not a MAC")]
+    Mac(String),
+    #[error("weft: the system provides no random numbers: {0}")]
+    Random(#[from] getrandom::Error),
+}
+
+impl Plugin {
+    /// A plugin for the router behind this client.
+    pub fn new(router: Client, role: Role) -> Self {
+        Self::with_timeout(router, role, ANSWER_TIMEOUT)
+    }
+
+    fn with_timeout(router: Client, role: Role, time_limit: Duration) -> Self {
+        Self {
+            router,
+            role,
+            time_limit,
+            silent: AtomicBool::new(false),
+            fresh: Mutex::default(),
+            kept_addresses: KeptAddresses::default(),
+            looks: Looks::default(),
+        }
+    }
+
+    /// The router, for a call that needs it. One that was silent is asked first whether it is there again.
+    async fn router(&self) -> Result<&Client, PluginError> {
+        if self.silent.load(Ordering::Relaxed) {
+            // Any answer will do, an error too: it comes again, in a moment, to the call itself.
+            let limit = self.time_limit / PART;
+            let answered = timeout(limit, self.router.network()).await;
+            answered.map_err(|_| PluginError::Silent(limit)).map(drop)?;
+            self.silent.store(false, Ordering::Relaxed);
+        }
+        Ok(&self.router)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,120 @@
+//! The dockerd that reads the configuration we write: its flags, and how to make it reload.
+//!
+//! A container may have Docker's socket and see the host's processes, and still have an `/etc` of its own. So a dockerd
+//! counts only if it finds the same folder at the configuration's path as we do.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, geteuid};
+use weft_linux::process::pids;
+
+/// A running dockerd that reads our files.
+#[derive(Debug, Clone, Copy)]
+pub struct Dockerd {
+    pid: i32,
+}
+
+impl Dockerd {
+    /// The one of this pid file, or else any that we see, if it has this configuration.
+    pub fn find(pid_file: &Path, config: &Path) -> Option<Self> {
+        let noted = fs::read_to_string(pid_file).unwrap_or_default();
+        let noted = noted.trim().parse().ok();
+        let all = pids().map(|pid| pid as i32);
+        // The number in the file may be another program's by now.
+        let mut found = { noted.into_iter().chain(all) }
+            .filter(|pid| *pid > 0 && is_called(*pid, DOCKERD))
+            .filter(|pid| has_same_folder(*pid, config));
+        found.next().map(|pid| Self { pid })
+    }
+
+    /// Makes it reload its configuration.
+    ///
+    /// # Errors
+    /// We lack permission to signal it.
+    pub fn reload(self) -> io::Result<()> {
+        Ok(kill(Pid::from_raw(self.pid), Signal::SIGHUP)?)
+    }
+
+    /// The settings that it was started with as flags, by their names.
+    pub fn flags(self) -> Vec<String> {
+        let line = fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
+        flags(&String::from_utf8_lossy(&line))
+    }
+}
+
+/// Whether somebody answers at Docker's socket whose configuration is not here, as in a container that has the host's
+/// socket. To be asked where no dockerd was found.
+pub fn is_elsewhere(socket: &Path, config: &Path) -> bool {
+    // systemd holds the socket of a Docker that is stopped, and would start it if we called.
+    let is_stopped = is_called(1, "systemd") && has_same_folder(1, config);
+    !is_stopped && UnixStream::connect(socket).is_ok()
+}
+
+fn flags(line: &str) -> Vec<String> {
+    let words = line.split('\0').skip(1);
+    let flags = words.filter_map(|word| word.strip_prefix("--")?.split('=').next());
+    flags.map(str::to_owned).collect()
+}
+
+fn is_called(pid: i32, name: &str) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|found| found.trim() == name)
+}
+
+/// Whether a process finds the folder that a file is in, or will be, where we do.
+fn has_same_folder(pid: i32, file: &Path) -> bool {
+    let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    let mut folders = file.ancestors().skip(1);
+    let Some((folder, ours)) = folders.find_map(|dir| Some((dir, fs::metadata(dir).ok()?))) else {
+        return false;
+    };
+    let theirs = PathBuf::from(format!("/proc/{pid}/root{}", folder.display()));
+    match fs::metadata(theirs) {
+        Ok(theirs) => (theirs.dev(), theirs.ino()) == (ours.dev(), ours.ino()),
+        // For root there is no such limit but in a container. Others cannot write the file, and are told that.
+        Err(error) => error.kind() == ErrorKind::PermissionDenied && !geteuid().is_root(),
+    }
+}
+
+const DOCKERD: &str = "dockerd";
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    #[test]
+    fn a_process_that_is_not_dockerd_is_not_taken_for_it() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let pid_file = dir.path().join("docker.pid");
+        fs::write(&pid_file, std::process::id().to_string()).unwrap();
+        let config = dir.path().join("docker/daemon.json");
+        assert!(Dockerd::find(&pid_file, &config).is_none());
+        let own = i32::try_from(std::process::id()).unwrap();
+        assert!(has_same_folder(own, &config));
+    }
+
+    #[test]
+    fn a_docker_that_answers_without_a_dockerd_here_is_elsewhere() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let (socket, config) = (dir.path().join("d.sock"), dir.path().join("daemon.json"));
+        assert!(!is_elsewhere(&socket, &config));
+        let held = UnixListener::bind(&socket).unwrap();
+        let has_systemd = is_called(1, "systemd");
+        assert_eq!(is_elsewhere(&socket, &config), !has_systemd);
+        drop(held);
+        assert!(!is_elsewhere(&socket, &config));
+    }
+
+    #[test]
+    fn flags_are_known_by_name_with_and_without_a_value() {
+        let line = "/usr/sbin/dockerd\0--dns\08.8.8.8\0--default-runtime=runc\0-H\0fd://\0";
+        assert_eq!(flags(line), ["dns", "default-runtime"]);
+        assert!(flags("").is_empty());
+    }
+}

@@ -1,0 +1,48 @@
+//! dockerd's configuration as it was before setup, kept beside it until `--undo`.
+//!
+//! The backup that each write leaves is no substitute: the second write replaces it.
+
+use std::path::Path;
+
+use serde_json::{Map, Value};
+use weft_linux::files::remove_if_present;
+
+use super::file::File;
+use crate::{beside, cannot};
+
+const SUFFIX: &str = ".weft-original";
+
+/// The original of a configuration; none if there was no file, or setup ran in a release that kept none.
+pub(super) fn load(config: &Path) -> Option<File> {
+    let original = File::open(&beside(config, SUFFIX)).ok();
+    original.filter(|original| original.json.is_some())
+}
+
+/// Keeps a configuration, as it was when it was opened, as the original.
+pub(super) fn save(config: &File) -> anyhow::Result<()> {
+    match config.json {
+        Some(_) => config.put(&beside(&config.path, SUFFIX), &config.before),
+        None => remove(&config.path),
+    }
+}
+
+/// Deletes the original of a configuration, if there is one.
+pub(super) fn remove(config: &Path) -> anyhow::Result<()> {
+    let path = beside(config, SUFFIX);
+    remove_if_present(&path).map_err(cannot("delete", &path))
+}
+
+/// Whether two configurations mean the same: an empty list is as good as none.
+pub(super) fn is_equivalent(one: &Map<String, Value>, other: &Map<String, Value>) -> bool {
+    let is_empty = |value: &Value| {
+        value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty)
+    };
+    let is_within = |part: &Map<String, Value>, whole: &Map<String, Value>| {
+        part.iter().all(|(key, value)| {
+            whole
+                .get(key)
+                .map_or_else(|| is_empty(value), |found| found == value)
+        })
+    };
+    is_within(one, other) && is_within(other, one)
+}

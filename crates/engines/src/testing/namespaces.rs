@@ -1,0 +1,107 @@
+//! Network namespaces that stand for hosts and containers.
+
+use std::future::Future;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+use std::pin::Pin;
+
+use tempfile::TempDir;
+use weft_api::Cidr;
+use weft_linux::Netlink;
+use weft_linux::netns::{NetNs, run_in};
+
+use crate::Target;
+
+/// Runs a test in a fresh namespace that stands for the host, with a bridge `weft` in it.
+///
+/// Without the rights for that the test is skipped, but never in CI.
+pub(crate) fn on_a_host<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send) {
+    run_boxed(Box::new(|| Box::pin(test())));
+}
+
+/// Boxed, so that what runs it is compiled once instead of for each test.
+type Test<'a> = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()> + 'a>> + Send + 'a>;
+
+fn run_boxed(test: Test<'_>) {
+    if !weft_linux::has_net_admin() {
+        assert!(
+            std::env::var_os("CI").is_none(),
+            "CI runs these tests as root"
+        );
+        eprintln!("skipped: needs CAP_NET_ADMIN");
+        return;
+    }
+    let host = NetNs::create().unwrap();
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        runtime.unwrap().block_on(async {
+            let links = Netlink::new().unwrap();
+            links.add_bridge("weft").await.unwrap();
+            links.set_up("weft").await.unwrap();
+            test().await;
+        });
+    };
+    run_in(&host, run).unwrap();
+}
+
+/// A container: a namespace at a path.
+pub(crate) struct Netns {
+    pub(crate) ns: NetNs,
+    pub(crate) target: Target,
+    path: PathBuf,
+    _dir: TempDir,
+}
+
+/// A container that runs until the test ends it, or ends.
+pub(crate) fn container() -> Netns {
+    let ns = NetNs::create().unwrap();
+    let dir = TempDir::new().unwrap();
+    let path = dir.path().join("c1");
+    let fd = format!("/proc/self/fd/{}", ns.as_fd().as_raw_fd());
+    symlink(fd, &path).unwrap();
+    Netns {
+        ns,
+        target: Target::NetNs(path.clone()),
+        path,
+        _dir: dir,
+    }
+}
+
+impl Netns {
+    /// As when what runs in it ends.
+    pub(crate) fn end(&self) {
+        std::fs::remove_file(&self.path).unwrap();
+    }
+}
+
+/// The addresses of a container's interface; none if it has no interface.
+pub(crate) async fn on_interface(ns: &NetNs) -> Option<Vec<Cidr>> {
+    let views = weft_linux::attach::inspect(ns, "ethwe").await.unwrap();
+    let view = views.into_iter().next()?;
+    let cidr = |(addr, prefix)| Cidr::new(addr, prefix).unwrap();
+    Some(view.addresses.into_iter().map(cidr).collect())
+}
+
+/// A process in a namespace of its own, until it is dropped.
+pub(crate) struct Sleeper(std::process::Child);
+
+impl Sleeper {
+    pub(crate) fn in_namespace(ns: &NetNs) -> Self {
+        let start = || std::process::Command::new("sleep").arg("60").spawn();
+        Self(run_in(ns, start).unwrap().unwrap())
+    }
+
+    pub(crate) fn id(&self) -> u32 {
+        self.0.id()
+    }
+}
+
+impl Drop for Sleeper {
+    fn drop(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
+}

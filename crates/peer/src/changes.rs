@@ -1,0 +1,114 @@
+//! Handles gossip events: changes from other peers, and messages to send to them.
+
+use std::time::Instant;
+
+use tracing::{debug, info};
+use weft_gossip::{Change, Entry, Event};
+use weft_router::frames::macs::table::Location;
+use weft_wire::PeerName;
+
+use crate::{Effect, Peer};
+
+impl Peer {
+    pub(crate) fn on_gossip(&mut self, event: Event, now: Instant) {
+        match event {
+            Event::Send { to, bytes } => {
+                if let Err(error) = self.router.send_gossip(to, bytes, now) {
+                    debug!(peer = %to, %error, "gossip not sent; the next anti-entropy round will repair this");
+                }
+            }
+            Event::Change(change) => self.on_change(change, now),
+            Event::CaughtUp { peer } => self.on_caught_up(peer),
+        }
+    }
+
+    fn on_change(&mut self, change: Change, now: Instant) {
+        match change {
+            Change::Published { peer, entry } => self.on_published(peer, entry, now),
+            Change::Withdrawn { peer, entry } => self.on_withdrawn(peer, entry, now),
+            Change::Live { peer } => self.on_live(peer, now),
+            Change::Dead { peer } => self.on_dead(peer, now),
+            Change::Duplicate { generation, info } => self.on_duplicate(generation, &info, now),
+            Change::Outrun { generation } => self.on_outrun(generation, now),
+        }
+    }
+
+    fn on_published(&mut self, peer: PeerName, entry: Entry, now: Instant) {
+        match entry {
+            Entry::Peer(info) => self.links.set_info(peer, info),
+            Entry::Link(to, link) => self.links.set(peer, to, link),
+            Entry::Ring(pool, digest) => {
+                if let (Ok(pool), Ok(digest)) = (pool.parse(), digest.parse()) {
+                    self.ipam.handle_digest(peer, pool, digest, now);
+                }
+            }
+            Entry::Name {
+                fqdn,
+                container,
+                addr,
+            } => self.on_name(peer, &fqdn, container, addr),
+            Entry::Mac(network, mac, binding) => {
+                self.on_binding(peer, (network, mac), &binding, now);
+            }
+            Entry::Network(_)
+            | Entry::Password(..)
+            | Entry::Shared(..)
+            | Entry::Container(..)
+            | Entry::Carrier(..) => {
+                self.effects.push_back(Effect::Published(peer, entry));
+            }
+        }
+    }
+
+    fn on_withdrawn(&mut self, peer: PeerName, entry: Entry, now: Instant) {
+        match entry {
+            Entry::Peer(_) => self.links.remove_info(peer),
+            Entry::Link(to, _) => self.links.remove(peer, to),
+            Entry::Ring(pool, _) => {
+                if let Ok(pool) = pool.parse() {
+                    self.ipam.handle_digest_gone(peer, pool);
+                }
+            }
+            Entry::Name {
+                fqdn,
+                container,
+                addr,
+            } => self.on_name_gone(peer, &fqdn, &container, addr),
+            Entry::Mac(network, mac, _) => {
+                self.withdraw_mac((network, mac), Location::Peer(peer), now)
+            }
+            Entry::Network(_)
+            | Entry::Password(..)
+            | Entry::Shared(..)
+            | Entry::Container(..)
+            | Entry::Carrier(..) => {
+                self.effects.push_back(Effect::Withdrawn(peer, entry));
+            }
+        }
+    }
+
+    /// A peer has appeared; its entries follow.
+    fn on_live(&mut self, peer: PeerName, now: Instant) {
+        if self.runs.confirm(peer) {
+            self.forget(peer, now);
+        } else {
+            info!(%peer, "a peer appeared");
+        }
+    }
+
+    /// A peer is gone.
+    pub(crate) fn on_dead(&mut self, peer: PeerName, now: Instant) {
+        info!(%peer, "a peer is gone");
+        self.links.remove_info(peer);
+        self.forget(peer, now);
+        self.router.handle_peer_gone(peer, now);
+    }
+
+    /// Forgets the connections and containers that a peer published.
+    fn forget(&mut self, peer: PeerName, now: Instant) {
+        self.links.forget(peer);
+        self.are_names_new |= self.names.drop_origin(peer) > 0;
+        self.forget_macs_of(peer, now);
+        self.effects.push_back(Effect::Forget(peer));
+    }
+}

@@ -1,0 +1,58 @@
+//! The effects that a peer asks its host to carry out.
+
+use thiserror::Error;
+use weft_gossip::{Entry, PublishError};
+use weft_wire::{Malformed, PeerName};
+
+use weft_router::frames::macs::local::Key;
+
+/// An action or notification for the host, from [`crate::Peer::poll_effect`]. Handle effects in order.
+#[derive(Debug)]
+pub enum Effect {
+    /// A router event about connections, keys, the data plane or a peer.
+    Router(weft_router::Event),
+    /// An allocator event: something to persist, send or answer, or news of a pool or an address.
+    Ipam(Box<weft_ipam::Event>),
+    /// The names of this host's containers changed: persist them.
+    KeepNames,
+    /// This MAC moved in the MAC table or became registered: update the bridge.
+    Place(Key),
+    /// Look up the bridge ports of these MACs, for [`crate::Peer::handle_port`].
+    FindPorts(Vec<Key>),
+    /// A peer publishes this: a network, a password, a policy, or a container's labels.
+    Published(PeerName, Entry),
+    /// A peer withdrew this entry.
+    Withdrawn(PeerName, Entry),
+    /// All that this new neighbour knew has been reported. Its connection carries no frames until the host enforces
+    /// that, and calls [`crate::Peer::handle_enforced`].
+    CaughtUp(PeerName),
+    /// The peer is gone or is about to republish everything: forget what it published.
+    Forget(PeerName),
+    /// A new run of this peer has begun with this number: persist it.
+    Renewed(u64),
+    /// Something went wrong.
+    Trouble(Trouble),
+}
+
+/// A problem to report to the operator.
+#[derive(Debug, Error)]
+pub enum Trouble {
+    /// A peer's allocator sent a message that ours cannot parse.
+    #[error("malformed address message of {0}")]
+    Message(PeerName, #[source] Malformed),
+    /// A container's name that another peer published is not answered here.
+    #[error("a published name is ignored")]
+    Name(#[from] weft_dns::SetError),
+    /// An entry of this peer could not be published.
+    #[error("not published")]
+    Publish(#[from] PublishError),
+    /// There are more MACs than the table has room for.
+    #[error("the MAC table is full: frames to further MACs are flooded")]
+    MacTableFull,
+}
+
+impl From<Trouble> for Effect {
+    fn from(trouble: Trouble) -> Self {
+        Self::Trouble(trouble)
+    }
+}

@@ -1,0 +1,188 @@
+//! What a gateway is, and who uses it.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use thiserror::Error;
+use weft_api::{Cidr, gateway as api};
+use weft_gossip::{Kind, Object};
+use weft_wire::PeerName;
+
+use crate::objects::gateway::candidacy::Rank;
+
+/// A gateway that all peers agree on.
+///
+/// Invariant: all its addresses are in one family, and it has at least one destination.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Gateway {
+    spec: api::Gateway,
+    inner: Cidr,
+}
+
+/// Why a gateway is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum GatewayError {
+    /// The name is invalid.
+    #[error(
+        "{0:?} is not a valid gateway name: use 1 to {MAX_NAME} lower-case letters, digits and hyphens"
+    )]
+    Name(String),
+    /// It has no destination subnet.
+    #[error("a gateway needs a destination, such as 0.0.0.0/0")]
+    Nowhere,
+    /// It mixes address families.
+    #[error("{0} and {1} are of two address families: make one gateway for each")]
+    Families(IpAddr, IpAddr),
+    /// It has neither an address of its own nor a list of candidate hosts.
+    #[error("a gateway without an address of its own needs the hosts that may carry it")]
+    NoHosts,
+    /// It has no address in the network.
+    #[error("a gateway needs an address in the network")]
+    NoInner,
+    /// A destination lies inside the containers' subnet.
+    #[error("{0} is in the subnet of the containers, {1}: a gateway leads out of it")]
+    Inside(Cidr, Cidr),
+}
+
+impl Gateway {
+    /// Checks a gateway.
+    pub fn new(mut spec: api::Gateway) -> Result<Self, GatewayError> {
+        check(&spec)?;
+        for to in &mut spec.to {
+            *to = to.subnet();
+        }
+        let inner = spec.inner.ok_or(GatewayError::NoInner)?;
+        if let Some(to) = { spec.to.iter() }.find(|to| inner.subnet().contains(to.addr())) {
+            return Err(GatewayError::Inside(*to, inner.subnet()));
+        }
+        Ok(Self { spec, inner })
+    }
+
+    /// The full specification.
+    pub fn spec(&self) -> &api::Gateway {
+        &self.spec
+    }
+
+    /// Its address in the network, with the prefix of its subnet.
+    pub fn inner(&self) -> Cidr {
+        self.inner
+    }
+
+    /// A host's rank among the candidates; none if it is not one.
+    pub fn rank(&self, peer: PeerName, nickname: &str) -> Option<Rank> {
+        let hosts = &self.spec.hosts;
+        let name = peer.to_string();
+        let place = hosts.iter().position(|h| h == nickname || *h == name);
+        let place = place.or_else(|| hosts.is_empty().then_some(0))?;
+        Some(Rank(place, peer))
+    }
+
+    /// The address from which a container uses the gateway, if it does.
+    pub fn user(&self, labels: &BTreeMap<String, String>, addresses: &[IpAddr]) -> Option<IpAddr> {
+        let has = |(key, value): (&String, &String)| labels.get(key) == Some(value);
+        let mut own = addresses.iter().copied();
+        let own = own.find(|addr| self.inner.contains(*addr) && *addr != self.inner.addr());
+        own.filter(|_| self.spec.labels.iter().all(has))
+    }
+}
+
+impl Object for Gateway {
+    const KIND: Kind = Kind::Gateway;
+    type Id = String;
+    const MAX: usize = 64;
+
+    fn id(&self) -> &String {
+        &self.spec.name
+    }
+
+    fn manifest(&self) -> String {
+        // Every field can be represented in JSON.
+        serde_json::to_string(&self.spec).unwrap_or_default()
+    }
+
+    fn parse(manifest: &str) -> Option<Self> {
+        Self::new(serde_json::from_str(manifest).ok()?).ok()
+    }
+}
+
+/// Validates everything that does not depend on the inner address, which may not be allocated yet.
+pub fn check(spec: &api::Gateway) -> Result<(), GatewayError> {
+    if !is_name(&spec.name) {
+        return Err(GatewayError::Name(spec.name.clone()));
+    }
+    let first = spec.to.first().ok_or(GatewayError::Nowhere)?.addr();
+    let others = spec.to.iter().chain(&spec.inner).map(|cidr| cidr.addr());
+    let mut others = others.chain(spec.address);
+    if let Some(other) = others.find(|other| other.is_ipv4() != first.is_ipv4()) {
+        return Err(GatewayError::Families(first, other));
+    }
+    if spec.address.is_none() && spec.hosts.is_empty() {
+        return Err(GatewayError::NoHosts);
+    }
+    Ok(())
+}
+
+fn is_name(name: &str) -> bool {
+    let fits = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
+    (1..=MAX_NAME).contains(&name.len()) && name.bytes().all(fits)
+}
+
+/// Maximum length of a name, in bytes.
+const MAX_NAME: usize = 40;
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// A gateway with this and what all need.
+    pub(crate) fn gateway(more: &Value) -> Result<Gateway, GatewayError> {
+        let mut spec = json!({ "name": "out", "to": ["0.0.0.0/0"], "inner": "10.32.0.9/12", "hosts": ["host1"] });
+        for (key, value) in more.as_object().unwrap() {
+            spec[key] = value.clone();
+        }
+        Gateway::new(serde_json::from_value(spec).unwrap())
+    }
+
+    #[test]
+    fn it_is_read_back_and_what_makes_no_sense_is_refused() {
+        let out = gateway(&json!({ "address": "192.0.2.7", "for": { "out": "yes" } })).unwrap();
+        assert_eq!(Gateway::parse(&out.manifest()), Some(out));
+        let later = r#"{ "name": "out", "to": ["0.0.0.0/0"], "inner": "10.32.0.9/12", "hosts": ["a"], "more": 1 }"#;
+        assert_eq!(Gateway::parse(later), None);
+        for (wrong, said) in [
+            (json!({ "name": "a b" }), "not a valid gateway name"),
+            (json!({ "to": [] }), "needs a destination"),
+            (json!({ "to": ["::/0"] }), "two address families"),
+            (json!({ "address": "fd00::1" }), "two address families"),
+            (json!({ "hosts": [] }), "needs the hosts"),
+            (json!({ "to": ["10.33.0.0/16"] }), "leads out of it"),
+        ] {
+            let error = gateway(&wrong).unwrap_err().to_string();
+            assert!(error.contains(said), "{wrong}: {error}");
+        }
+    }
+
+    #[test]
+    fn hosts_are_ranked_by_the_list_and_without_one_by_name() {
+        let [a, b] = [1, 2].map(|n| PeerName::from_bytes([2, 0, 0, 0, 0, n]));
+        let listed = gateway(&json!({ "hosts": ["host2", a.to_string()] })).unwrap();
+        assert!(listed.rank(b, "host2").unwrap() < listed.rank(a, "host1").unwrap());
+        assert_eq!(listed.rank(b, "host3"), None);
+        let any = gateway(&json!({ "hosts": [], "address": "192.0.2.7" })).unwrap();
+        assert!(any.rank(a, "host1").unwrap() < any.rank(b, "host2").unwrap());
+    }
+
+    #[test]
+    fn containers_use_it_by_their_labels_and_an_address_of_its_subnet() {
+        let labels = |value: &str| BTreeMap::from([("out".to_owned(), value.to_owned())]);
+        let [own, other]: [IpAddr; 2] = ["10.32.0.1", "10.99.0.1"].map(|a| a.parse().unwrap());
+        let some = gateway(&json!({ "for": { "out": "yes" } })).unwrap();
+        assert_eq!(some.user(&labels("yes"), &[other, own]), Some(own));
+        assert_eq!(some.user(&labels("yes"), &[other]), None);
+        assert_eq!(some.user(&labels("no"), &[own]), None);
+        let all = gateway(&json!({})).unwrap();
+        assert_eq!(all.user(&BTreeMap::new(), &[own]), Some(own));
+    }
+}

@@ -1,0 +1,339 @@
+//! What policies mean for containers, case by case.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+/// A container on this host: its address and its labels.
+fn container(addr: &str, labels: &str) -> Container {
+    let pairs = labels
+        .split_whitespace()
+        .filter_map(|pair| pair.split_once('='));
+    Container {
+        labels: Some(pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()),
+        addresses: vec![addr.parse().unwrap()],
+        port: Some(format!("port-{addr}")),
+    }
+}
+
+fn policy(name: &str, spec: Value) -> Policy {
+    let (namespace, name) = name.split_once('/').unwrap_or(("default", name));
+    let metadata = json!({ "name": name, "namespace": namespace });
+    Policy::new(json!({ "metadata": metadata, "spec": spec })).unwrap()
+}
+
+/// `10.0.0.1 > 10.0.0.2:80/udp`, without a port for a ping.
+fn packet(text: &str) -> Packet {
+    let (from, to) = text.split_once(" > ").unwrap();
+    let (to, port) = to
+        .split_once(':')
+        .map_or((to, None), |(to, port)| (to, Some(port)));
+    let port = port.map(|port| {
+        let (port, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
+        (protocol.parse().unwrap(), port.parse().unwrap())
+    });
+    let [from, to] = [from, to].map(|addr| addr.parse().unwrap());
+    Packet { from, to, port }
+}
+
+/// Who refuses it: `ingress of default/p1`, nothing if it may begin.
+fn denials(verdicts: &Verdicts, text: &str) -> String {
+    match verdicts.judge(&packet(text)) {
+        Verdict::Allowed => String::new(),
+        Verdict::Denied(denied) => {
+            let one = |denied: &Denied| {
+                let policies: Vec<_> = denied.policies.iter().map(PolicyId::to_string).collect();
+                format!("{} of {}", denied.direction.label(), policies.join(", "))
+            };
+            denied.iter().map(one).collect::<Vec<_>>().join("; ")
+        }
+    }
+}
+
+/// The cases of the API's own documentation, and those beside them that its words decide.
+#[test]
+fn policies_mean_what_the_documentation_of_the_api_says() {
+    let containers = [
+        container("10.0.0.1", "role=db"),
+        container("10.0.0.2", "role=frontend"),
+        container("10.0.0.3", "role=other"),
+        container("10.0.0.4", "weft.namespace=myproject role=frontend"),
+        container("10.0.0.5", "weft.namespace=myproject role=other"),
+    ];
+    let db = json!({ "matchLabels": { "role": "db" } });
+    let frontend = json!({ "matchLabels": { "role": "frontend" } });
+    let myproject = json!({ "matchLabels": { "kubernetes.io/metadata.name": "myproject" } });
+    let ingress = |rules: Value| json!({ "podSelector": db, "ingress": rules });
+    let egress =
+        |rules: Value| json!({ "podSelector": db, "policyTypes": ["Egress"], "egress": rules });
+    let denied_in = "ingress of default/p";
+    let denied_out = "egress of default/p";
+    for (spec, cases) in [
+        // Deny all ingress: an empty selector, no rule.
+        (
+            json!({ "podSelector": {} }),
+            vec![
+                ("10.0.0.2 > 10.0.0.1:80", denied_in),
+                ("10.0.0.2 > 10.0.0.1", denied_in),
+                ("10.0.0.1 > 192.0.2.1:80", ""),
+                ("10.0.0.1 > 10.0.0.4:80", ""),
+            ],
+        ),
+        // Allow all ingress.
+        (
+            json!({ "podSelector": {}, "ingress": [{}] }),
+            vec![("10.0.0.2 > 10.0.0.1:80", ""), ("192.0.2.1 > 10.0.0.1", "")],
+        ),
+        // Deny and allow all egress.
+        (
+            json!({ "podSelector": {}, "policyTypes": ["Egress"] }),
+            vec![
+                ("10.0.0.1 > 192.0.2.1:80", denied_out),
+                ("10.0.0.1 > 10.0.0.2:80", denied_out),
+                ("10.0.0.4 > 10.0.0.1:80", ""),
+            ],
+        ),
+        (
+            json!({ "podSelector": {}, "policyTypes": ["Egress"], "egress": [{}] }),
+            vec![("10.0.0.1 > 192.0.2.1:80", "")],
+        ),
+        // Both at once.
+        (
+            json!({ "podSelector": {}, "policyTypes": ["Ingress", "Egress"] }),
+            vec![
+                (
+                    "10.0.0.1 > 10.0.0.2:80",
+                    "egress of default/p; ingress of default/p",
+                ),
+                ("10.0.0.4 > 10.0.0.2:80", denied_in),
+            ],
+        ),
+        // One selector for pods: those of the policy's own namespace.
+        (
+            ingress(json!([{ "from": [{ "podSelector": frontend }] }])),
+            vec![
+                ("10.0.0.2 > 10.0.0.1:80", ""),
+                ("10.0.0.3 > 10.0.0.1:80", denied_in),
+                ("10.0.0.4 > 10.0.0.1:80", denied_in),
+                ("10.0.0.3 > 10.0.0.2:80", ""),
+            ],
+        ),
+        // One for namespaces: all pods in them.
+        (
+            ingress(json!([{ "from": [{ "namespaceSelector": myproject }] }])),
+            vec![
+                ("10.0.0.4 > 10.0.0.1:80", ""),
+                ("10.0.0.5 > 10.0.0.1:80", ""),
+                ("10.0.0.2 > 10.0.0.1:80", denied_in),
+            ],
+        ),
+        // Both in one element: those pods in those namespaces.
+        (
+            ingress(
+                json!([{ "from": [{ "namespaceSelector": myproject, "podSelector": frontend }] }]),
+            ),
+            vec![
+                ("10.0.0.4 > 10.0.0.1:80", ""),
+                ("10.0.0.5 > 10.0.0.1:80", denied_in),
+                ("10.0.0.2 > 10.0.0.1:80", denied_in),
+            ],
+        ),
+        // In two elements: either.
+        (
+            ingress(
+                json!([{ "from": [{ "namespaceSelector": myproject }, { "podSelector": frontend }] }]),
+            ),
+            vec![
+                ("10.0.0.5 > 10.0.0.1:80", ""),
+                ("10.0.0.2 > 10.0.0.1:80", ""),
+                ("10.0.0.3 > 10.0.0.1:80", denied_in),
+            ],
+        ),
+        // An empty selector of namespaces: all of them.
+        (
+            ingress(json!([{ "from": [{ "namespaceSelector": {} }] }])),
+            vec![
+                ("10.0.0.3 > 10.0.0.1:80", ""),
+                ("10.0.0.5 > 10.0.0.1:80", ""),
+                ("192.0.2.1 > 10.0.0.1:80", denied_in),
+            ],
+        ),
+        // Addresses with an exception.
+        (
+            ingress(
+                json!([{ "from": [{ "ipBlock": { "cidr": "172.17.0.0/16", "except": ["172.17.1.0/24"] } }] }]),
+            ),
+            vec![
+                ("172.17.0.9 > 10.0.0.1:80", ""),
+                ("172.17.1.9 > 10.0.0.1:80", denied_in),
+                ("172.18.0.9 > 10.0.0.1:80", denied_in),
+            ],
+        ),
+        // Ports: with a protocol, TCP without one, a range, one for all ports of a protocol.
+        (
+            ingress(
+                json!([{ "ports": [{ "port": 6379 }, { "protocol": "UDP", "port": 53 }, { "protocol": "SCTP" }] }]),
+            ),
+            vec![
+                ("10.0.0.3 > 10.0.0.1:6379", ""),
+                ("10.0.0.3 > 10.0.0.1:6379/udp", denied_in),
+                ("10.0.0.3 > 10.0.0.1:53/udp", ""),
+                ("10.0.0.3 > 10.0.0.1:7/sctp", ""),
+                ("10.0.0.3 > 10.0.0.1", denied_in),
+            ],
+        ),
+        (
+            egress(
+                json!([{ "to": [{ "ipBlock": { "cidr": "10.0.0.0/24" } }], "ports": [{ "port": 32000, "endPort": 32768 }] }]),
+            ),
+            vec![
+                ("10.0.0.1 > 10.0.0.3:32000", ""),
+                ("10.0.0.1 > 10.0.0.3:32768", ""),
+                ("10.0.0.1 > 10.0.0.3:32769", denied_out),
+                ("10.0.0.1 > 10.0.1.3:32000", denied_out),
+                ("10.0.0.2 > 10.0.1.3:32000", ""),
+            ],
+        ),
+        // A rule asks for its peers and its ports; two rules allow either.
+        (
+            ingress(json!([
+                { "from": [{ "podSelector": frontend }], "ports": [{ "port": 80 }] },
+                { "from": [{ "podSelector": { "matchLabels": { "role": "other" } } }], "ports": [{ "port": 443 }] },
+            ])),
+            vec![
+                ("10.0.0.2 > 10.0.0.1:80", ""),
+                ("10.0.0.2 > 10.0.0.1:443", denied_in),
+                ("10.0.0.3 > 10.0.0.1:443", ""),
+            ],
+        ),
+    ] {
+        let verdicts = compile(
+            [&policy("p", spec.clone())],
+            &containers,
+            &Namespaces::new(),
+        );
+        for (conversation, expected) in cases {
+            assert_eq!(
+                denials(&verdicts, conversation),
+                expected,
+                "{conversation} under {spec}"
+            );
+        }
+    }
+}
+
+#[test]
+fn policies_add_up() {
+    let containers = [container("10.0.0.1", "a=1"), container("10.0.0.2", "a=2")];
+    let from = |value: &str| json!({ "podSelector": { "matchLabels": { "a": "1" } }, "ingress": [{ "from": [{ "podSelector": { "matchLabels": { "a": value } } }] }] });
+    let (one, other) = (policy("one", from("2")), policy("other", from("3")));
+    assert_eq!(
+        denials(
+            &compile([&one, &other], &containers, &Namespaces::new()),
+            "10.0.0.2 > 10.0.0.1"
+        ),
+        ""
+    );
+    assert_eq!(
+        denials(
+            &compile([&other], &containers, &Namespaces::new()),
+            "10.0.0.2 > 10.0.0.1"
+        ),
+        "ingress of default/other"
+    );
+}
+
+#[test]
+fn a_port_by_name_is_that_of_whoever_listens() {
+    let containers = [
+        container("10.0.0.1", "weft.ports=web=80,dns=53/udp"),
+        container("10.0.0.2", "weft.ports=web=8080"),
+        container("10.0.0.3", ""),
+    ];
+    let named = json!([{ "ports": [{ "port": "web" }, { "protocol": "UDP", "port": "dns" }] }]);
+    let ingress = policy("p", json!({ "ingress": named }));
+    let egress = policy("p", json!({ "policyTypes": ["Egress"], "egress": named }));
+    for policy in [&ingress, &egress] {
+        let verdicts = compile([policy], &containers, &Namespaces::new());
+        for (conversation, is_allowed) in [
+            ("10.0.0.2 > 10.0.0.1:80", true),
+            ("10.0.0.2 > 10.0.0.1:53/udp", true),
+            ("10.0.0.1 > 10.0.0.2:8080", true),
+            ("10.0.0.1 > 10.0.0.2:80", false),
+            ("10.0.0.1 > 10.0.0.3:80", false),
+        ] {
+            assert_eq!(
+                denials(&verdicts, conversation).is_empty(),
+                is_allowed,
+                "{conversation}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_container_whose_labels_are_not_known_yet_is_shut() {
+    let unknown = Container {
+        labels: None,
+        ..container("10.0.0.1", "")
+    };
+    let containers = [unknown, container("10.0.0.2", "")];
+    let ingress = policy(
+        "p",
+        json!({ "podSelector": { "matchLabels": { "a": "1" } }, "ingress": [{}] }),
+    );
+    let verdicts = compile([&ingress], &containers, &Namespaces::new());
+    assert_eq!(denials(&verdicts, "10.0.0.2 > 10.0.0.1"), "ingress of ");
+    assert_eq!(denials(&verdicts, "10.0.0.1 > 10.0.0.2"), "");
+    assert_eq!(
+        compile([], &containers, &Namespaces::new()),
+        Verdicts::default()
+    );
+}
+
+#[test]
+fn namespaces_are_selected_by_their_labels() {
+    let containers = [
+        container("10.0.0.1", "weft.namespace=db"),
+        container("10.0.0.2", "weft.namespace=shop"),
+        container("10.0.0.3", "weft.namespace=other"),
+    ];
+    let labels = |name: &str, labels: [(&str, &str); 1]| {
+        let labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned()));
+        (name.to_owned(), Labels::from(labels))
+    };
+    let namespaces = Namespaces::from([
+        labels("shop", [("team", "a")]),
+        labels("other", [(NAMESPACE_NAME, "shop")]),
+    ]);
+    let verdicts = |by: Value| {
+        let from = json!([{ "namespaceSelector": { "matchLabels": by } }]);
+        let spec = json!({ "ingress": [{ "from": from }] });
+        compile([&policy("db/p", spec)], &containers, &namespaces)
+    };
+    for by in [json!({ "team": "a" }), json!({ NAMESPACE_NAME: "shop" })] {
+        let verdicts = verdicts(by);
+        assert_eq!(denials(&verdicts, "10.0.0.2 > 10.0.0.1"), "");
+        // No namespace can pass itself off as another one.
+        let denied = denials(&verdicts, "10.0.0.3 > 10.0.0.1");
+        assert_eq!(denied, "ingress of db/p");
+    }
+}
+
+#[test]
+fn a_label_that_another_host_has_not_been_asked_for_is_not_taken_for_absent() {
+    let untrusted =
+        json!({ "matchExpressions": [{ "key": "untrusted", "operator": "DoesNotExist" }] });
+    let spec =
+        json!({ "podSelector": {}, "ingress": [{ "from": [{ "podSelector": untrusted }] }] });
+    let policies = [policy("p", spec)];
+    // The client's host has not heard of the policy yet, and then it has.
+    for (known, expected) in [(0, "ingress of default/p"), (1, "")] {
+        let mut client = container("10.0.0.1", "");
+        let keys = crate::objects::policy::NegatedKeys::of(policies[..known].iter());
+        keys.note_absent(client.labels.as_mut().unwrap());
+        let containers = [client, container("10.0.0.2", "")];
+        let verdicts = compile(&policies, &containers, &Namespaces::new());
+        assert_eq!(denials(&verdicts, "10.0.0.1 > 10.0.0.2:80"), expected);
+    }
+}

@@ -1,0 +1,489 @@
+//! A policy as users write it: a manifest of kind `NetworkPolicy`.
+
+mod read;
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use weft_api::Cidr;
+
+use crate::objects::policy::field::{Field, ManifestError, Origin};
+use crate::objects::policy::id::PolicyId;
+use crate::objects::policy::selector::{Labels, Selector, namespace};
+
+/// Who may talk to the containers that are selected, and whom they may talk to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Policy {
+    /// Its namespace and name.
+    pub id: PolicyId,
+    pub(crate) spec: Spec,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Spec {
+    pub(crate) pod_selector: Selector,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policy_types: Option<Vec<Direction>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ingress: Option<Vec<IngressRule>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    egress: Option<Vec<EgressRule>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+struct IngressRule {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    from: Vec<Peer>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ports: Vec<Port>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+struct EgressRule {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    to: Vec<Peer>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ports: Vec<Port>,
+}
+
+/// A peer that a rule allows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Peer {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) pod_selector: Option<Selector>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) namespace_selector: Option<Selector>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ip_block: Option<IpBlock>,
+}
+
+/// An address range, inside or outside the network.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) struct IpBlock {
+    pub(crate) cidr: Cidr,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) except: Vec<Cidr>,
+}
+
+/// The ports that a rule allows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Port {
+    pub(crate) protocol: Protocol,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) port: Option<Number>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) end_port: Option<u16>,
+}
+
+/// A port by its number or by the name that its container gives it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub(crate) enum Number {
+    Number(u16),
+    Name(String),
+}
+
+weft_wire::labelled! {
+    /// The direction of traffic, as seen by the container. The label is the user-facing spelling.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+    pub enum Direction {
+        /// To the container.
+        Ingress = "ingress",
+        /// From the container.
+        Egress = "egress",
+    }
+}
+
+weft_wire::labelled! {
+    /// A protocol with ports. The label is the spelling for nftables and for users.
+    #[derive(
+        Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize,
+    )]
+    pub enum Protocol {
+        /// TCP.
+        #[default]
+        #[serde(rename = "TCP")]
+        Tcp = "tcp",
+        /// UDP.
+        #[serde(rename = "UDP")]
+        Udp = "udp",
+        /// SCTP.
+        #[serde(rename = "SCTP")]
+        Sctp = "sctp",
+    }
+}
+
+impl Protocol {
+    /// Its number in IP headers.
+    pub const fn number(self) -> u8 {
+        match self {
+            Self::Tcp => 6,
+            Self::Udp => 17,
+            Self::Sctp => 132,
+        }
+    }
+}
+
+impl FromStr for Protocol {
+    type Err = ManifestError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut all = Self::ALL.into_iter();
+        let known = all.find(|p| p.label().eq_ignore_ascii_case(text));
+        let fault = || format!("{text:?} is not a protocol: tcp, udp or sctp");
+        known.ok_or_else(|| ManifestError::at(&[], fault()))
+    }
+}
+
+impl Policy {
+    /// Validates a manifest that was read from JSON or YAML.
+    ///
+    /// # Errors
+    /// [`ManifestError`] says what is wrong with it.
+    pub fn new(manifest: Value) -> Result<Self, ManifestError> {
+        read::policy(&Field::root(&manifest, Origin::Written))
+    }
+
+    /// Reads a manifest that this or an earlier release has accepted.
+    pub(crate) fn stored(manifest: &Value) -> Result<Self, ManifestError> {
+        read::policy(&Field::root(manifest, Origin::Stored))
+    }
+
+    /// The fail-closed substitute for a specification that cannot be parsed, such as one from a later release. It
+    /// isolates the selected containers, as far as they can be determined, and allows nothing.
+    pub fn closed(id: PolicyId, spec: &serde_json::Value) -> Self {
+        let spec = Field::root(spec, Origin::Written);
+        let selector = Selector::read(&spec.get("podSelector"));
+        let types = read::directions(&spec.get("policyTypes")).ok();
+        let types = types.filter(|types| !types.is_empty());
+        let types = types.unwrap_or_else(|| Direction::ALL.to_vec());
+        let spec = Spec::without_rules(selector.unwrap_or_default(), types);
+        Self { id, spec }
+    }
+
+    /// The manifest, as [`Policy::new`] takes it.
+    pub fn to_json(&self) -> Value {
+        json!({
+            "apiVersion": VERSION,
+            "kind": KIND,
+            "metadata": { "name": self.id.name(), "namespace": self.id.namespace() },
+            "spec": self.spec,
+        })
+    }
+
+    /// A policy that isolates nothing, but makes all hosts publish these labels, to find out what others would select.
+    #[must_use]
+    pub fn trial<'a>(&self, labels: impl IntoIterator<Item = &'a str>) -> Self {
+        let spec = Spec::without_rules(Selector::having(labels), Vec::new());
+        let id = self.id.trial();
+        Self { id, spec }
+    }
+
+    /// The directions that have a list of rules but are not isolated, so that all their traffic passes.
+    pub fn ignored_rules(&self) -> impl Iterator<Item = Direction> {
+        let written = [self.spec.ingress.is_some(), self.spec.egress.is_some()];
+        let directions = Direction::ALL.into_iter().zip(written);
+        directions.filter_map(|(way, written)| (written && !self.spec.isolates(way)).then_some(way))
+    }
+
+    /// Whether it isolates the containers that it selects, in any direction.
+    pub fn isolates(&self) -> bool {
+        Direction::ALL.iter().any(|way| self.spec.isolates(*way))
+    }
+
+    /// Whether it isolates the containers that it selects in this direction.
+    pub fn restricts(&self, direction: Direction) -> bool {
+        self.spec.isolates(direction)
+    }
+
+    /// Whether it selects a container with these labels.
+    pub fn selects(&self, labels: &Labels) -> bool {
+        self.id.namespace() == namespace(labels) && self.spec.pod_selector.matches(labels)
+    }
+
+    /// Collects the container label keys that it refers to.
+    pub(crate) fn label_keys<'a>(&'a self, into: &mut BTreeSet<&'a str>) {
+        self.spec.pod_selector.keys(into);
+        self.peer_selectors()
+            .for_each(|selector| selector.keys(into));
+    }
+
+    /// The selectors by which its rules choose containers.
+    pub(crate) fn peer_selectors(&self) -> impl Iterator<Item = &Selector> {
+        let peers = self.spec.all_rules().flat_map(|(peers, _)| peers);
+        peers.filter_map(|peer| peer.pod_selector.as_ref())
+    }
+}
+
+impl Spec {
+    const fn without_rules(pod_selector: Selector, types: Vec<Direction>) -> Self {
+        Self {
+            pod_selector,
+            policy_types: Some(types),
+            ingress: None,
+            egress: None,
+        }
+    }
+
+    /// Whether it isolates the containers it selects in this direction.
+    pub(crate) fn isolates(&self, direction: Direction) -> bool {
+        match (&self.policy_types, direction) {
+            (Some(types), _) => types.contains(&direction),
+            (None, Direction::Ingress) => true,
+            (None, Direction::Egress) => {
+                self.egress.as_ref().is_some_and(|rules| !rules.is_empty())
+            }
+        }
+    }
+
+    /// The peers and ports that each rule allows; an empty list means all.
+    pub(crate) fn rules(&self, direction: Direction) -> Vec<(&[Peer], &[Port])> {
+        match direction {
+            Direction::Ingress => {
+                let rules = self.ingress.iter().flatten();
+                rules
+                    .map(|rule| (&rule.from[..], &rule.ports[..]))
+                    .collect()
+            }
+            Direction::Egress => {
+                let rules = self.egress.iter().flatten();
+                rules.map(|rule| (&rule.to[..], &rule.ports[..])).collect()
+            }
+        }
+    }
+
+    fn all_rules(&self) -> impl Iterator<Item = (&[Peer], &[Port])> {
+        let rules = |direction| self.rules(direction);
+        Direction::ALL.into_iter().flat_map(rules)
+    }
+}
+
+const VERSION: &str = "networking.k8s.io/v1";
+/// The `kind` of a policy's manifest.
+pub const KIND: &str = "NetworkPolicy";
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn with_spec(spec: serde_json::Value) -> Result<Policy, ManifestError> {
+        Policy::new(json!({ "metadata": { "name": "p1" }, "spec": spec }))
+    }
+
+    #[test]
+    fn a_manifest_is_read_and_written_back() {
+        let manifest = json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": { "name": "db", "namespace": "shop", "annotations": { "a": "b" } },
+            "spec": {
+                "podSelector": { "matchLabels": { "role": "db" } },
+                "policyTypes": ["Ingress", "Egress"],
+                "ingress": [{
+                    "from": [
+                        { "ipBlock": { "cidr": "172.17.0.0/16", "except": ["172.17.1.0/24"] } },
+                        { "namespaceSelector": { "matchLabels": { "project": "x" } }, "podSelector": {} },
+                    ],
+                    "ports": [{ "protocol": "TCP", "port": 6379 }, { "protocol": "UDP", "port": "dns" }],
+                }],
+                "egress": [{ "ports": [{ "protocol": "SCTP", "port": 32000, "endPort": 32768 }] }],
+            },
+        });
+        let policy = Policy::new(manifest.clone()).unwrap();
+        assert_eq!(policy.id.to_string(), "shop/db");
+        let again = Policy::new(policy.to_json()).unwrap();
+        assert_eq!(again, policy);
+        let mut keys = BTreeSet::new();
+        policy.label_keys(&mut keys);
+        assert_eq!(keys.into_iter().collect::<Vec<_>>(), ["role"]);
+    }
+
+    #[test]
+    fn what_is_not_understood_isolates_and_allows_nothing() {
+        let id = || PolicyId::new("shop", "new").unwrap();
+        let labels = |role: &str| {
+            let labels = [("role", role), ("weft.namespace", "shop")];
+            labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into()
+        };
+        let spec = json!({ "podSelector": { "matchLabels": { "role": "db" } }, "policyTypes": ["Ingress"], "ingress": [{ "until": 5 }] });
+        let closed = Policy::closed(id(), &spec);
+        assert!(closed.selects(&labels("db")) && !closed.selects(&labels("web")));
+        let isolates = |policy: &Policy| Direction::ALL.map(|way| policy.spec.isolates(way));
+        assert_eq!(isolates(&closed), [true, false]);
+        assert!(closed.spec.all_rules().next().is_none());
+        let closed = Policy::closed(id(), &json!({ "podSelector": 5 }));
+        assert!(closed.selects(&labels("web")) && isolates(&closed) == [true, true]);
+        let closed = Policy::closed(id(), &json!({ "policyTypes": [], "until": 5 }));
+        assert_eq!(isolates(&closed), [true, true]);
+    }
+
+    #[test]
+    fn a_number_in_quotes_is_a_port() {
+        let ports = |port: serde_json::Value| {
+            with_spec(json!({ "ingress": [{ "ports": [{ "port": port }] }] }))
+        };
+        assert_eq!(ports(json!("5432")), ports(json!(5432)));
+        assert!(ports(json!("web")).is_ok());
+        for wrong in ["Web", "66000", "a port", ""] {
+            let refused = ports(json!(wrong)).unwrap_err().to_string();
+            assert!(refused.contains("is not a port"), "{refused}");
+        }
+    }
+
+    #[test]
+    fn what_has_no_value_is_as_if_it_were_left_out() {
+        for (written, meant) in [
+            (json!({ "podSelector": null, "egress": null }), json!({})),
+            (
+                json!({ "podSelector": { "matchLabels": null }, "ingress": [{ "from": null, "ports": [{ "port": 80 }] }] }),
+                json!({ "ingress": [{ "ports": [{ "port": 80 }] }] }),
+            ),
+        ] {
+            assert_eq!(with_spec(written.clone()), with_spec(meant), "{written}");
+        }
+        let role = json!({ "matchLabels": { "role": null } });
+        for spec in [
+            json!({ "podSelector": role }),
+            json!({ "ingress": [{ "from": [{ "podSelector": role }] }] }),
+            json!({ "egress": [{ "to": [{ "namespaceSelector": role }] }] }),
+        ] {
+            let refused = with_spec(spec.clone()).unwrap_err().to_string();
+            assert!(refused.contains("the label role"), "{spec}: {refused}");
+        }
+        // Nothing at all would allow everything.
+        assert!(with_spec(json!({ "ingress": [{ "from": [null] }] })).is_err());
+    }
+
+    #[test]
+    fn keywords_may_be_in_lower_case() {
+        let spec = |protocol: &str, direction: &str| {
+            with_spec(
+                json!({ "policyTypes": [direction], "ingress": [{ "ports": [{ "protocol": protocol }] }] }),
+            )
+        };
+        assert_eq!(spec("udp", "ingress"), spec("UDP", "Ingress"));
+        assert_eq!(
+            spec("tcp", "egress").unwrap().to_json(),
+            spec("TCP", "Egress").unwrap().to_json()
+        );
+    }
+
+    #[test]
+    fn a_trial_asks_for_labels_and_isolates_nobody() {
+        let trial = with_spec(json!({ "egress": [{}] })).unwrap().trial(["a"]);
+        assert!(trial.selects(&Labels::from([("a".to_owned(), "1".to_owned())])));
+        assert!(!trial.selects(&Labels::new()) && !trial.isolates());
+        assert_eq!(Policy::stored(&trial.to_json()), Ok(trial));
+    }
+
+    #[test]
+    fn empty_policy_types_are_published_as_absent() {
+        // Earlier releases isolate nothing for an empty list.
+        let policy = with_spec(json!({ "policyTypes": [] })).unwrap();
+        assert_eq!(policy.to_json()["spec"], json!({ "podSelector": {} }));
+    }
+
+    #[test]
+    fn what_earlier_releases_stored_is_read() {
+        let labels = json!({ "matchLabels": { "a=b": "\u{1b}", "": "x".repeat(2000) } });
+        let spec = json!({ "podSelector": labels, "policyTypes": [] });
+        let manifest = json!({ "metadata": { "name": "p" }, "spec": spec });
+        assert!(Policy::stored(&manifest).unwrap().isolates());
+        assert!(Policy::new(manifest).is_err());
+    }
+
+    #[test]
+    fn rules_of_a_direction_that_is_not_isolated_are_pointed_out() {
+        for (spec, ignored) in [
+            (json!({ "ingress": [], "egress": [{}] }), None),
+            (json!({ "egress": [] }), Some(Direction::Egress)),
+            (
+                json!({ "policyTypes": ["Egress"], "ingress": [{}] }),
+                Some(Direction::Ingress),
+            ),
+        ] {
+            assert_eq!(with_spec(spec).unwrap().ignored_rules().next(), ignored);
+        }
+    }
+
+    #[test]
+    fn the_directions_follow_from_what_is_there() {
+        for (spec, ingress, egress) in [
+            (json!({}), true, false),
+            (json!({ "policyTypes": [] }), true, false),
+            (json!({ "policyTypes": [], "egress": [{}] }), true, true),
+            (json!({ "egress": [] }), true, false),
+            (json!({ "egress": [{}] }), true, true),
+            (json!({ "policyTypes": ["Egress"] }), false, true),
+            (
+                json!({ "policyTypes": ["Ingress"], "egress": [{}] }),
+                true,
+                false,
+            ),
+        ] {
+            let policy = with_spec(spec.clone()).unwrap();
+            let isolates = Direction::ALL.map(|direction| policy.spec.isolates(direction));
+            assert_eq!(isolates, [ingress, egress], "{spec}");
+        }
+    }
+
+    #[test]
+    fn what_would_mean_something_else_is_refused_with_a_reason() {
+        let block = |cidr: &str, except: &str| json!({ "ingress": [{ "from": [{ "ipBlock": { "cidr": cidr, "except": [except] } }] }] });
+        for (spec, reason) in [
+            (json!({ "podselector": {} }), "podselector"),
+            (json!([]), "spec: found a list"),
+            (json!({ "ingress": [[]] }), "spec.ingress[0]: found a list"),
+            (json!({ "ingress": [null] }), "the item is empty"),
+            (json!({ "podSelector": [] }), "podSelector: found a list"),
+            (json!({ "podSelector": { "role": null } }), "field `role`"),
+            (
+                json!({ "podSelector": { "matchLabels": { "role=db": "" } } }),
+                "no container can have",
+            ),
+            (json!({ "ingress": [{ "to": [] }] }), "unknown field `to`"),
+            (json!({ "ingress": [{ "from": [{}] }] }), "empty peer"),
+            (
+                json!({ "ingress": [{ "ports": [{ "port": 80, "endPort": 70 }] }] }),
+                "endPort 70 is before",
+            ),
+            (
+                json!({ "ingress": [{ "ports": [{ "port": "web", "endPort": 70 }] }] }),
+                "needs a port with a number",
+            ),
+            (
+                json!({ "ingress": [{ "ports": [{ "protocol": "ICMP" }] }] }),
+                "ICMP",
+            ),
+            (
+                json!({ "ingress": [{ "ports": [{ "port": 0 }] }] }),
+                "0 is not a port",
+            ),
+            (
+                block("10.0.0.0/8", "11.0.0.0/16"),
+                "11.0.0.0/16 is not part of 10.0.0.0/8",
+            ),
+            (block("10.0.0.0/8", "10.0.0.0/8"), "is not part of"),
+            (
+                json!({ "podSelector": { "matchExpressions": [{ "key": "a", "operator": "In" }] } }),
+                "needs values",
+            ),
+        ] {
+            let refused = with_spec(spec.clone()).unwrap_err().to_string();
+            assert!(refused.contains(reason), "{spec}: {refused}");
+        }
+        let other =
+            json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "p" }, "spec": {} });
+        let refused = Policy::new(other).unwrap_err().to_string();
+        assert!(refused.contains("a Pod of v1"), "{refused}");
+        for name in ["", "Big", "a/b", "-a", &"a".repeat(254)] {
+            assert!(PolicyId::new("default", name).is_err(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Reads and validates the fields of a manifest.
+//!
+//! A misspelt or misplaced field would silently allow traffic, so every field that Kubernetes does not know is rejected.
+
+use weft_api::Cidr;
+
+use super::{
+    Direction, EgressRule, IngressRule, IpBlock, KIND, Number, Peer, Policy, Port, Protocol, Spec,
+    VERSION,
+};
+use crate::objects::policy::field::{Field, Origin, Read};
+use crate::objects::policy::id::PolicyId;
+use crate::objects::policy::selector::{DEFAULT_NAMESPACE, Selector};
+
+pub(super) fn policy(manifest: &Field<'_>) -> Read<Policy> {
+    // The fields of another kind are unknown too, but that is not the cause.
+    check_kind(manifest)?;
+    let [_, _, metadata, spec, status] =
+        manifest.fields(["apiVersion", "kind", "metadata", "spec", "status"])?;
+    status.fields(["conditions"])?;
+    let id = id(&metadata)?;
+    if spec.value.is_null() {
+        return Err(spec.expected("a mapping with a podSelector"));
+    }
+    let [pod_selector, types, ingress, egress] =
+        spec.fields(["podSelector", "policyTypes", "ingress", "egress"])?;
+    let types = types.optional(directions)?;
+    // To Kubernetes an empty list is an absent one. Only a dry run tells its peers to isolate nothing.
+    let is_trial = id.is_trial() && manifest.origin == Origin::Stored;
+    let spec = Spec {
+        pod_selector: Selector::read(&pod_selector)?,
+        policy_types: types.filter(|types| is_trial || !types.is_empty()),
+        ingress: ingress.optional(|rules| rules.list(ingress_rule))?,
+        egress: egress.optional(|rules| rules.list(egress_rule))?,
+    };
+    Ok(Policy { id, spec })
+}
+
+fn check_kind(manifest: &Field<'_>) -> Read<()> {
+    let (kind_field, version_field) = (manifest.get("kind"), manifest.get("apiVersion"));
+    let kind = kind_field.optional(Field::text)?.unwrap_or(KIND);
+    let version = version_field.optional(Field::text)?.unwrap_or(VERSION);
+    let wrong = match (kind, version) {
+        (KIND, VERSION) => return Ok(()),
+        (KIND, _) => version_field,
+        _ => kind_field,
+    };
+    Err(wrong.error(format!(
+        "this is a {} of {}: only {KIND} of {VERSION} is supported",
+        kind.escape_debug(),
+        version.escape_debug()
+    )))
+}
+
+fn id(metadata: &Field<'_>) -> Read<PolicyId> {
+    let [name, namespace, labels, annotations, ..] = metadata.fields([
+        "name",
+        "namespace",
+        "labels",
+        "annotations",
+        "creationTimestamp",
+        "deletionGracePeriodSeconds",
+        "deletionTimestamp",
+        "finalizers",
+        "generateName",
+        "generation",
+        "managedFields",
+        "ownerReferences",
+        "resourceVersion",
+        "selfLink",
+        "uid",
+    ])?;
+    // These mean nothing to weft, but rules that were indented too far would vanish in them.
+    for (_, entry) in [labels.entries()?, annotations.entries()?].concat() {
+        if entry.value.is_array() || entry.value.is_object() {
+            return Err(entry.expected("a string"));
+        }
+    }
+    let in_default = PolicyId::new(DEFAULT_NAMESPACE, name.text()?);
+    let in_default = in_default.map_err(|error| name.error(error))?;
+    match namespace.optional(Field::text)? {
+        None => Ok(in_default),
+        Some("") => Err(namespace.error(format!(
+            "the namespace is empty: name one, or leave the field out for `{DEFAULT_NAMESPACE}`"
+        ))),
+        Some(text) => PolicyId::new(text, in_default.name()).map_err(|e| namespace.error(e)),
+    }
+}
+
+pub(super) fn directions(types: &Field<'_>) -> Read<Vec<Direction>> {
+    let known = [
+        ("Ingress", Direction::Ingress),
+        ("Egress", Direction::Egress),
+    ];
+    types.list(|direction| direction.keyword(&known))
+}
+
+fn ingress_rule(rule: &Field<'_>) -> Read<IngressRule> {
+    let [from, ports] = rule.fields(["from", "ports"])?;
+    Ok(IngressRule {
+        from: from.list(peer)?,
+        ports: ports.list(port)?,
+    })
+}
+
+fn egress_rule(rule: &Field<'_>) -> Read<EgressRule> {
+    let [to, ports] = rule.fields(["to", "ports"])?;
+    Ok(EgressRule {
+        to: to.list(peer)?,
+        ports: ports.list(port)?,
+    })
+}
+
+fn peer(field: &Field<'_>) -> Read<Peer> {
+    let [pods, namespaces, block] =
+        field.fields(["podSelector", "namespaceSelector", "ipBlock"])?;
+    let peer = Peer {
+        pod_selector: pods.optional(Selector::read)?,
+        namespace_selector: namespaces.optional(Selector::read)?,
+        ip_block: block.optional(ip_block)?,
+    };
+    let selects = peer.pod_selector.is_some() || peer.namespace_selector.is_some();
+    match (selects, peer.ip_block.is_some()) {
+        (false, false) => Err(field.error(
+            "a rule names an empty peer: give it a podSelector, a namespaceSelector or an ipBlock",
+        )),
+        (true, true) => {
+            Err(field.error("a peer has both an ipBlock and a selector: write them as two peers"))
+        }
+        (true, false) | (false, true) => Ok(peer),
+    }
+}
+
+fn ip_block(block: &Field<'_>) -> Read<IpBlock> {
+    let [whole, except] = block.fields(["cidr", "except"])?;
+    let whole = cidr(&whole)?;
+    let except = except.list(|field| {
+        let part = cidr(field)?;
+        if !whole.contains(part.addr()) || part.prefix() <= whole.prefix() {
+            return Err(field.error(format!("the exception {part} is not part of {whole}")));
+        }
+        Ok(part)
+    })?;
+    Ok(IpBlock {
+        cidr: whole,
+        except,
+    })
+}
+
+fn cidr(field: &Field<'_>) -> Read<Cidr> {
+    field.text()?.parse().map_err(|error| field.error(error))
+}
+
+fn port(field: &Field<'_>) -> Read<Port> {
+    let [protocol, first, last] = field.fields(["protocol", "port", "endPort"])?;
+    let known = [
+        ("TCP", Protocol::Tcp),
+        ("UDP", Protocol::Udp),
+        ("SCTP", Protocol::Sctp),
+    ];
+    let protocol = protocol.optional(|protocol| protocol.keyword(&known))?;
+    let port = Port {
+        protocol: protocol.unwrap_or_default(),
+        port: first.optional(number_or_name)?,
+        end_port: last.optional(number)?,
+    };
+    match (&port.port, port.end_port) {
+        (Some(Number::Number(first)), Some(end)) if end < *first => {
+            Err(last.error(format!("the endPort {end} is before the port {first}")))
+        }
+        (Some(Number::Name(_)) | None, Some(end)) => Err(last.error(format!(
+            "the endPort {end} needs a port with a number before it"
+        ))),
+        _ => Ok(port),
+    }
+}
+
+fn number_or_name(field: &Field<'_>) -> Read<Number> {
+    match field.value.as_str() {
+        Some(name) if is_port_name(name) => Ok(Number::Name(name.to_owned())),
+        Some(text) => number(field).map(Number::Number).map_err(|_| {
+            field.error(format!(
+                "{text:?} is not a port: a number from 1 to 65535, or a name of at most 15 lower-case letters, digits and hyphens"
+            ))
+        }),
+        None => number(field).map(Number::Number),
+    }
+}
+
+/// A port name is never all digits, so a quoted number is a number.
+fn number(field: &Field<'_>) -> Read<u16> {
+    let number = match field.value.as_str() {
+        Some(text) => text.trim().parse().ok(),
+        None => field.value.as_u64().and_then(|n| n.try_into().ok()),
+    };
+    number.filter(|number| *number > 0).ok_or_else(|| {
+        field.error(format!(
+            "{} is not a port: write a whole number from 1 to 65535",
+            field.value
+        ))
+    })
+}
+
+/// RFC 6335, section 5.1.
+fn is_port_name(name: &str) -> bool {
+    let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    (1..=15).contains(&name.len())
+        && name.chars().all(fits)
+        && name.contains(|c: char| c.is_ascii_lowercase())
+}

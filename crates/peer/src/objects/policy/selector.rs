@@ -1,0 +1,259 @@
+//! Labels, and selectors that choose containers or namespaces by them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use weft_api::policy::{NAMESPACE_LABEL, check_label};
+
+use crate::objects::policy::field::{Field, Origin, Read};
+
+/// Labels of a container or of a namespace.
+pub type Labels = BTreeMap<String, String>;
+
+/// The namespace of policies and containers that name none.
+pub(crate) const DEFAULT_NAMESPACE: &str = "default";
+
+/// The label in which a host lists keys that its container lacks, separated by `=`. A host publishes only the labels
+/// that the policies it knows ask for, so a missing key alone says nothing. Labels without this one are complete.
+pub(crate) const ABSENT_LABEL: &str = "weft.absent";
+
+/// The namespace a container with these labels is in. An empty name, as from an unset variable, is none.
+pub fn namespace(labels: &Labels) -> &str {
+    let named = labels.get(NAMESPACE_LABEL).filter(|name| !name.is_empty());
+    named.map_or(DEFAULT_NAMESPACE, String::as_str)
+}
+
+/// A label selector; an empty one matches everything.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Selector {
+    #[serde(skip_serializing_if = "Labels::is_empty")]
+    match_labels: Labels,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    match_expressions: Vec<Requirement>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+struct Requirement {
+    key: String,
+    operator: Operator,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    values: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+enum Operator {
+    In,
+    NotIn,
+    Exists,
+    DoesNotExist,
+}
+
+impl Selector {
+    /// Reads a selector; an absent one is empty.
+    pub(crate) fn read(selector: &Field<'_>) -> Read<Self> {
+        let [labels, expressions] = selector.fields(["matchLabels", "matchExpressions"])?;
+        let label = |(key, field): (&str, Field<'_>)| Ok((key.to_owned(), value(key, &field)?));
+        let labels: Read<Labels> = labels.entries()?.into_iter().map(label).collect();
+        Ok(Self {
+            match_labels: labels?,
+            match_expressions: expressions.list(Requirement::read)?,
+        })
+    }
+
+    /// Selects what has all these labels, with any values.
+    pub(crate) fn having<'a>(keys: impl IntoIterator<Item = &'a str>) -> Self {
+        let exists = |key: &str| Requirement {
+            key: key.to_owned(),
+            operator: Operator::Exists,
+            values: Vec::new(),
+        };
+        Self {
+            match_labels: Labels::new(),
+            match_expressions: keys.into_iter().map(exists).collect(),
+        }
+    }
+
+    /// Whether these labels meet every requirement.
+    pub(crate) fn matches(&self, labels: &Labels) -> bool {
+        let has = |(key, value): (&String, &String)| labels.get(key) == Some(value);
+        self.match_labels.iter().all(has) && self.match_expressions.iter().all(|r| r.holds(labels))
+    }
+
+    /// Whether these labels meet every requirement, whatever their host has left out of them.
+    pub(crate) fn surely_matches(&self, labels: &Labels) -> bool {
+        let absent = labels.get(ABSENT_LABEL);
+        let is_known = |key: &str| {
+            labels.contains_key(key) || absent.is_none_or(|all| all.split('=').any(|k| k == key))
+        };
+        self.matches(labels) && self.negated_keys().all(is_known)
+    }
+
+    /// The keys whose absence meets a requirement.
+    pub(crate) fn negated_keys(&self) -> impl Iterator<Item = &str> {
+        let is_negated =
+            |r: &&Requirement| matches!(r.operator, Operator::NotIn | Operator::DoesNotExist);
+        self.match_expressions
+            .iter()
+            .filter(is_negated)
+            .map(|r| r.key.as_str())
+    }
+
+    /// Collects the keys that it refers to.
+    pub(crate) fn keys<'a>(&'a self, into: &mut BTreeSet<&'a str>) {
+        into.extend(self.match_labels.keys().map(String::as_str));
+        into.extend(self.match_expressions.iter().map(|r| r.key.as_str()));
+    }
+}
+
+impl Requirement {
+    fn holds(&self, labels: &Labels) -> bool {
+        let is_listed = labels
+            .get(&self.key)
+            .map(|value| self.values.contains(value));
+        match self.operator {
+            Operator::In => is_listed == Some(true),
+            // A container without the label satisfies `NotIn`.
+            Operator::NotIn => is_listed != Some(true),
+            Operator::Exists => is_listed.is_some(),
+            Operator::DoesNotExist => is_listed.is_none(),
+        }
+    }
+
+    fn read(requirement: &Field<'_>) -> Read<Self> {
+        let [key_field, operator, values] = requirement.fields(["key", "operator", "values"])?;
+        let key = key_field.text()?;
+        check(key, "", &key_field)?;
+        let operator = operator.keyword(&[
+            ("In", Operator::In),
+            ("NotIn", Operator::NotIn),
+            ("Exists", Operator::Exists),
+            ("DoesNotExist", Operator::DoesNotExist),
+        ])?;
+        let values = values.list(|field| value(key, field))?;
+        let fault = match (operator, values.is_empty()) {
+            (Operator::In | Operator::NotIn, true) => "needs values",
+            (Operator::Exists | Operator::DoesNotExist, false) => "takes no values",
+            _ => {
+                let key = key.to_owned();
+                return Ok(Self {
+                    key,
+                    operator,
+                    values,
+                });
+            }
+        };
+        Err(requirement.error(format!("{operator:?} of the label {key} {fault}")))
+    }
+}
+
+/// The value of a label. It may not be absent: leaving the label out would make a selector match more.
+fn value(key: &str, field: &Field<'_>) -> Read<String> {
+    if field.value.is_null() {
+        let key = key.escape_debug();
+        return Err(field.error(format!(
+            "the label {key} has no value: \"\" is an empty one"
+        )));
+    }
+    let value = field.text()?;
+    check(key, value, field)?;
+    Ok(value.to_owned())
+}
+
+/// Rejects a label that would never match: its containers would not be isolated, or not be kept out by `NotIn`.
+fn check(key: &str, value: &str, field: &Field<'_>) -> Read<()> {
+    match field.origin {
+        Origin::Written => check_label(key, value).map_err(|error| field.error(error)),
+        Origin::Stored => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn labels(text: &str) -> Labels {
+        let pairs = text
+            .split_whitespace()
+            .filter_map(|pair| pair.split_once('='));
+        pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
+    }
+
+    fn read(text: &str) -> Read<Selector> {
+        let selector = serde_json::from_str(text).unwrap();
+        Selector::read(&Field::root(&selector, Origin::Written))
+    }
+
+    #[test]
+    fn an_empty_namespace_is_the_default_one() {
+        assert_eq!(namespace(&labels("weft.namespace=")), "default");
+        assert_eq!(namespace(&labels("weft.namespace=shop")), "shop");
+    }
+
+    #[test]
+    fn a_selector_asks_for_all_its_parts() {
+        for (selector, of, expected) in [
+            ("{}", "", true),
+            ("{}", "a=1", true),
+            (r#"{"matchLabels": {"a": "1"}}"#, "a=1 b=2", true),
+            (r#"{"matchLabels": {"a": "1", "b": "1"}}"#, "a=1 b=2", false),
+            (r#"{"matchLabels": {"a": "1"}}"#, "", false),
+            (
+                r#"{"matchExpressions": [{"key": "a", "operator": "In", "values": ["1", "2"]}]}"#,
+                "a=2",
+                true,
+            ),
+            (
+                r#"{"matchExpressions": [{"key": "a", "operator": "In", "values": ["1", "2"]}]}"#,
+                "b=2",
+                false,
+            ),
+            (
+                r#"{"matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["1"]}]}"#,
+                "a=1",
+                false,
+            ),
+            (
+                r#"{"matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["1"]}]}"#,
+                "",
+                true,
+            ),
+            (
+                r#"{"matchExpressions": [{"key": "a", "operator": "Exists"}]}"#,
+                "a=",
+                true,
+            ),
+            (
+                r#"{"matchExpressions": [{"key": "a", "operator": "DoesNotExist"}]}"#,
+                "a=",
+                false,
+            ),
+            (
+                r#"{"matchExpressions": [{"key": "a", "operator": "DoesNotExist"}]}"#,
+                "b=1",
+                true,
+            ),
+        ] {
+            let selector = read(selector).unwrap();
+            assert_eq!(selector.matches(&labels(of)), expected, "{selector:?} {of}");
+        }
+    }
+
+    #[test]
+    fn expressions_that_say_nothing_are_faults() {
+        for (expression, fault) in [
+            (
+                r#"{"key": "a", "operator": "In"}"#,
+                "In of the label a needs values",
+            ),
+            (
+                r#"{"key": "a", "operator": "Exists", "values": ["1"]}"#,
+                "Exists of the label a takes no values",
+            ),
+        ] {
+            let text = format!(r#"{{"matchExpressions": [{expression}]}}"#);
+            let error = read(&text).unwrap_err().to_string();
+            assert_eq!(error, format!("matchExpressions[0]: {fault}"));
+        }
+    }
+}

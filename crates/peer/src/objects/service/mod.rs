@@ -1,0 +1,16 @@
+//! Services: one name and address for all containers with given labels.
+//!
+//! ```text
+//!   Service: what all peers agree on ──┬──▶ rules for the kernel, the same in every container
+//!   labels and addresses of containers ┘
+//! ```
+//!
+//! The client's own kernel chooses a container for each connection, so frames carry that container's address from the start.
+//!
+//! Nothing here does I/O or reads a clock. Start with [`Service`], then [`rules`].
+
+mod object;
+mod rules;
+
+pub use object::{Service, ServiceError, check};
+pub use rules::{Balanced, LIST_COMMAND, Parts, TABLE, marks, rules};

@@ -1,0 +1,157 @@
+//! `cargo xtask test`: all tests, in two lanes.
+//!
+//! Tests with namespaces and sockets mostly wait, so they run one program at a time, the longest as soon as it is
+//! built. Building the others, and the tests that only compute, go on beside them at the lowest priority, where they
+//! make nobody miss a deadline.
+
+use std::env;
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::thread::{self, ScopedJoinHandle};
+
+use crate::step::{Step, cargo};
+use crate::{install_packages, prometheus};
+
+/// The test programs that compute for long, and neither wait nor look at the clock.
+const COMPUTING: &[&str] = &[
+    "cluster",
+    "weft_router::frames",
+    "weft_gossip",
+    "weft_ipam",
+    "weft_router",
+];
+
+/// The test program that waits longest.
+const LONGEST: &str = "netns";
+
+/// Cargo's arguments to build what `cargo test` would run, and to say where that is.
+const BUILD: &str = "test --workspace --locked --no-run --message-format json-render-diagnostics";
+
+/// How many tests of one program run at a time.
+const TEST_THREADS: &str = "RUST_TEST_THREADS";
+
+/// A test program that cargo has built.
+#[derive(Debug, PartialEq, Eq)]
+struct Program<'a> {
+    name: &'a str,
+    path: &'a str,
+    /// Its package's folder, which it expects to be run in.
+    folder: &'a Path,
+}
+
+/// Runs all tests, whatever comes of the first.
+pub(crate) fn run() -> Result<(), String> {
+    install_packages(&[
+        ("nft", "nftables"),
+        ("iptables", "iptables"),
+        ("ip", "iproute2"),
+        ("ethtool", "ethtool"),
+        ("sysctl", "procps"),
+        ("strace", "strace"),
+    ])?;
+    let (built, prometheus) = thread::scope(|scope| {
+        let prometheus = scope.spawn(prometheus::programs);
+        let build = cargo("build", BUILD).args(["--test", LONGEST]);
+        (build.output(), join(prometheus))
+    });
+    let (built, prometheus) = (built?, prometheus?);
+    let longest = programs(&built)
+        .next()
+        .ok_or(format!("cargo did not build {LONGEST}"))?;
+    let failures = run_all(&longest, prometheus.as_deref())?;
+    match failures.is_empty() {
+        true => Ok(()),
+        false => Err(failures.join("; ")),
+    }
+}
+
+/// Runs the longest program, builds and runs the others, and returns which have failed.
+fn run_all(longest: &Program<'_>, prometheus: Option<&Path>) -> Result<Vec<String>, String> {
+    let run = |program: &Program<'_>| wait_for(program, prometheus).err();
+    thread::scope(|scope| {
+        let longest = scope.spawn(|| run(longest));
+        let build = lowest_priority("build the other tests", "cargo");
+        let built = build.args(BUILD.split(' ')).args(["--quiet"]).output()?;
+        let others = programs(&built).filter(|program| program.name != LONGEST);
+        let (computing, waiting): (Vec<_>, Vec<_>) =
+            others.partition(|program| COMPUTING.contains(&program.name));
+        if computing.len() != COMPUTING.len() {
+            return Err(format!("cargo did not build all of {COMPUTING:?}"));
+        }
+        // All at once, so that one program's last test leaves no processor idle.
+        let steps = computing.iter().map(compute).chain([examples()]);
+        let beside: Vec<_> = steps.map(|step| scope.spawn(|| step.run_aside())).collect();
+        let mut failures = Vec::from_iter(join(longest)?);
+        failures.extend(waiting.iter().filter_map(run));
+        for step in beside {
+            let (printed, done) = join(step)?;
+            print!("{printed}");
+            failures.extend(done.err());
+        }
+        Ok(failures)
+    })
+}
+
+fn join<T>(thread: ScopedJoinHandle<'_, T>) -> Result<T, String> {
+    thread.join().map_err(|_| "a thread panicked".to_owned())
+}
+
+/// The test programs that cargo's messages name.
+fn programs(messages: &str) -> impl Iterator<Item = Program<'_>> {
+    messages.lines().filter_map(|line| {
+        let value = |key| line.split_once(key)?.1.split('"').next();
+        let profile = line.split_once(r#""profile":{"#)?.1.split('}').next()?;
+        let program = Program {
+            name: value(r#""name":""#)?,
+            path: value(r#""executable":""#)?,
+            folder: Path::new(value(r#""manifest_path":""#)?).parent()?,
+        };
+        profile.contains(r#""test":true"#).then_some(program)
+    })
+}
+
+fn wait_for(program: &Program<'_>, prometheus: Option<&Path>) -> Result<(), String> {
+    let mut step = Step::new(program.name, program.path).within(program.folder);
+    if env::var_os(TEST_THREADS).is_none() {
+        let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        step = step.env(TEST_THREADS, (processors + 5).to_string());
+    }
+    if let Some(programs) = prometheus {
+        step = step.env("WEFT_TEST_PROMETHEUS", programs);
+    }
+    step.run()
+}
+
+fn compute(program: &Program<'_>) -> Step {
+    lowest_priority(program.name, program.path).within(program.folder)
+}
+
+fn examples() -> Step {
+    let args = "test --workspace --locked --no-fail-fast --quiet --doc";
+    lowest_priority("examples in comments", "cargo").args(args.split(' '))
+}
+
+fn lowest_priority(name: &str, program: &str) -> Step {
+    Step::new(name, "nice").args(["-n", "19", program])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_that_is_built_for_tests_to_call_is_not_run() {
+        let message = |test| {
+            format!(
+                r#"{{"manifest_path":"/p/Cargo.toml","target":{{"name":"weft","test":true}},"profile":{{"test":{test}}},"executable":"/p/x"}}"#
+            )
+        };
+        let messages = [message(false), message(true), "{}".to_owned()].join("\n");
+        let expected = Program {
+            name: "weft",
+            path: "/p/x",
+            folder: Path::new("/p"),
+        };
+        assert_eq!(programs(&messages).collect::<Vec<_>>(), [expected]);
+    }
+}

@@ -1,0 +1,21 @@
+//! What happens to one frame: where it goes, how it is split and joined, and how it is sealed.
+//!
+//! | part | what it is about |
+//! | --- | --- |
+//! | [`macs`] | which MAC is behind which peer |
+//! | [`switch`], [`flood`] | whether a frame is forwarded, flooded or dropped |
+//! | [`offload`] | segmenting super-frames, and coalescing frames |
+//! | [`fragment`], [`pieces`] | splitting what is too long for the path, before or after it is sealed |
+//! | [`session`] | sealing and opening datagrams |
+//!
+//! Nothing here opens a socket or reads a clock. The data plane's threads call it for every frame.
+
+pub mod aead_key;
+pub mod drop_reason;
+pub mod flood;
+pub mod fragment;
+pub mod macs;
+pub mod offload;
+pub mod pieces;
+pub mod session;
+pub mod switch;

@@ -1,0 +1,176 @@
+//! Queries one server and ranks its reply.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::timeout;
+use weft_dns::Transport;
+
+use crate::resolver::tcp::{MAX_MESSAGE, read_message, write_message};
+
+/// Asks a server over the same transport as the client asked us.
+pub(super) async fn exchange(
+    query: &[u8],
+    server: SocketAddr,
+    transport: Transport,
+) -> io::Result<Vec<u8>> {
+    match transport {
+        Transport::Udp => by_datagram(query, server).await,
+        Transport::Tcp => by_connection(query, server).await,
+    }
+}
+
+/// A socket of its own for each query: the system gives it a random port, which a forger of replies
+/// would have to guess, and lets through nothing but what comes from that server.
+async fn by_datagram(query: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
+    let socket = UdpSocket::bind((any(server.ip()), 0)).await?;
+    socket.connect(server).await?;
+    socket.send(query).await?;
+    let mut buffer = vec![0; MAX_MESSAGE];
+    loop {
+        let Ok(received) = timeout(LOST, socket.recv(&mut buffer)).await else {
+            socket.send(query).await?;
+            continue;
+        };
+        buffer.truncate(received?);
+        if is_reply(&buffer, query) {
+            return Ok(buffer);
+        }
+        buffer.resize(MAX_MESSAGE, 0);
+    }
+}
+
+/// The unspecified address of the same family.
+pub(super) fn any(addr: IpAddr) -> IpAddr {
+    if addr.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    }
+}
+
+async fn by_connection(query: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(server).await?;
+    stream.set_nodelay(true)?;
+    write_message(&mut stream, query).await?;
+    let reply = read_message(&mut stream).await?;
+    if is_reply(&reply, query) {
+        Ok(reply)
+    } else {
+        Err(io::ErrorKind::InvalidData.into())
+    }
+}
+
+/// Whether these bytes are a response with the query's id.
+fn is_reply(bytes: &[u8], query: &[u8]) -> bool {
+    let id = |message: &[u8]| message.first_chunk::<2>().copied();
+    let response = bytes.get(2).is_some_and(|flags| flags & 0x80 != 0);
+    bytes.len() >= HEADER && response && id(bytes) == id(query)
+}
+
+/// How useful a reply is, from least to most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Worth {
+    /// The server does not serve us, or not this name.
+    Refusal,
+    /// It tried and could not.
+    Failure,
+    /// It did not understand the query; the client may retry with a simpler one.
+    Misunderstanding,
+    /// There is no such name.
+    Denial,
+    /// The name's records, or that it has none of this type.
+    Answer,
+}
+
+impl Worth {
+    /// Ranks a reply as the C libraries do: anything but an answer is a reason to try the next server.
+    pub(super) fn of(reply: &[u8]) -> Self {
+        let Some([_, _, flags, more, _, _, answers @ .., _, _, _, _]) =
+            reply.first_chunk::<HEADER>()
+        else {
+            return Self::Refusal;
+        };
+        match more & 15 {
+            // Neither authoritative nor recursive: a server for other zones.
+            NO_ERROR
+                if *answers == [0, 0] && flags & AUTHORITATIVE == 0 && more & RECURSIVE == 0 =>
+            {
+                Self::Refusal
+            }
+            NO_ERROR => Self::Answer,
+            NO_SUCH_NAME => Self::Denial,
+            FORMAT_ERROR | NOT_IMPLEMENTED => Self::Misunderstanding,
+            SERVER_FAILURE => Self::Failure,
+            _ => Self::Refusal,
+        }
+    }
+}
+
+/// Bytes of a message's header.
+const HEADER: usize = 12;
+/// After so long a datagram counts as lost and is sent again.
+const LOST: Duration = Duration::from_millis(1500);
+const AUTHORITATIVE: u8 = 4;
+const RECURSIVE: u8 = 0x80;
+const NO_ERROR: u8 = 0;
+const FORMAT_ERROR: u8 = 1;
+const SERVER_FAILURE: u8 = 2;
+const NO_SUCH_NAME: u8 = 3;
+const NOT_IMPLEMENTED: u8 = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_response_with_the_same_id_is_a_reply() {
+        let query = [7, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0];
+        let with = |at: usize, value: u8| {
+            let mut bytes = query;
+            bytes[2] = 0x80;
+            bytes[at] = value;
+            is_reply(&bytes, &query)
+        };
+        assert!(with(3, 0));
+        assert!(!with(0, 8) && !with(1, 8) && !with(2, 1));
+        assert!(!is_reply(&[7, 7, 0x80], &query));
+    }
+
+    #[test]
+    fn an_answer_is_worth_more_than_any_error() {
+        let worth =
+            |flags, more, answers| Worth::of(&[0, 7, flags, more, 0, 1, 0, answers, 0, 0, 0, 0]);
+        assert_eq!(worth(0x81, 0x80, 1), Worth::Answer);
+        assert_eq!(
+            worth(0x81, 0x80, 0),
+            Worth::Answer,
+            "no records of that type"
+        );
+        assert_eq!(
+            worth(0x85, 0x00, 0),
+            Worth::Answer,
+            "the same from who must know"
+        );
+        assert_eq!(worth(0x81, 0x83, 0), Worth::Denial, "no such name");
+        assert_eq!(worth(0x81, 0x00, 0), Worth::Refusal, "a referral");
+        for (code, expected) in [
+            (1, Worth::Misunderstanding),
+            (2, Worth::Failure),
+            (4, Worth::Misunderstanding),
+            (5, Worth::Refusal),
+            (9, Worth::Refusal),
+        ] {
+            assert_eq!(worth(0x81, 0x80 | code, 0), expected);
+        }
+        let worths = [
+            Worth::Refusal,
+            Worth::Failure,
+            Worth::Misunderstanding,
+            Worth::Denial,
+        ];
+        assert!(worths.is_sorted() && worths[3] < Worth::Answer);
+    }
+}

@@ -1,0 +1,33 @@
+//! weft with real Docker daemons: three hosts on this machine, each with a dockerd of its own, and
+//! what people do with them. Run by `cargo xtask docker`, which installs what is needed.
+//!
+//! This target is not part of a plain `cargo test` (`test = false` in `Cargo.toml`), so nothing here ever
+//! skips itself: whoever runs it has asked for it, and what is missing is an error.
+//!
+//! Every scenario brings up a [`bed::Bed`] of its own, which goes down with its guard whatever happens; so
+//! scenarios may run at once and one that fails leaves the others alone. A new area is a file of its own
+//! here with `#[test]` functions.
+#![forbid(unsafe_code)]
+// The whole file is a test, which clippy knows of functions with the attribute only.
+#![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
+
+mod absence;
+mod bed;
+mod command;
+mod docker_network;
+mod groups;
+mod images;
+mod isolation;
+mod leaving;
+mod managers;
+mod migrate;
+mod names;
+mod networks;
+mod overhead;
+mod plain;
+mod policies;
+mod routers;
+mod runtime;
+mod swarm;
+mod traces;
+mod weave;

@@ -1,0 +1,81 @@
+//! The whole product in real namespaces, through `weft lab`: routers, containers and a virtual LAN
+//! as on many machines, with nothing in between replaced.
+//!
+//! Every test brings up labs of its own, so tests may run at once and one that fails leaves the others
+//! alone; [`support`] has the guard that takes a lab down whatever happens. What must run *inside* a lab
+//! (to send odd frames, to listen on the LAN) is this very program again, see [`helper`].
+//!
+//! Tests of traffic send `WEFT_TEST_VOLUME` times as much, if that is set.
+//!
+//! Root is needed. Where `CI` is set these tests never skip themselves.
+#![forbid(unsafe_code)]
+// The whole file is a test, which clippy knows of functions with the attribute only.
+#![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
+
+mod abuse;
+mod advice;
+mod alerts;
+mod api_objects;
+mod api_server;
+mod breakages;
+mod callers;
+#[path = "../policies/cases.rs"]
+mod cases;
+mod clones;
+mod cni;
+mod comeback;
+mod containers;
+mod crowd;
+mod diagnosis;
+mod docker_sockets;
+mod dual_stack;
+mod fast_datapath;
+mod faults;
+mod firewalls;
+mod flood;
+mod frames;
+mod gateway;
+mod helper;
+mod hostile;
+mod idle;
+mod kernels;
+mod kubernetes;
+mod leftovers;
+mod link_layer;
+mod load;
+mod machine;
+mod macs;
+mod member;
+mod merge;
+mod nat;
+mod networks;
+mod outside_names;
+mod passwords;
+mod path;
+mod policies;
+mod policy_cases;
+mod policy_lapses;
+mod policy_model;
+mod policy_spoofing;
+mod pools;
+mod ports;
+mod privacy;
+mod probes;
+mod refusals;
+mod relay;
+mod resolving;
+mod rest;
+mod restart;
+mod revocation;
+mod services;
+mod settings;
+mod state_file;
+mod support;
+mod tool;
+mod traffic;
+mod underlay;
+mod unprivileged;
+mod upgrade;
+mod upkeep;
+mod values;
+mod weave_name;
