@@ -12,15 +12,15 @@ use weft_api::types::{self as api, ContainerId};
 use weft_api::{Cidr, Report};
 use weft_api::{gateway, policy, restart};
 use weft_cli::LaunchArgs;
+use weft_desired::gateway::Gateway;
+use weft_desired::policy::{Container, Namespaces, Policy};
+use weft_desired::service::Service;
 use weft_ipam::RequestId;
-use weft_peer::objects::gateway::Gateway;
-use weft_peer::objects::policy::{Container, Namespaces, Policy};
-use weft_peer::objects::service::Service;
 use weft_router::{ConnId, Psk};
 use weft_wire::NetworkKey;
 
-use crate::service_backends::Candidates;
 use crate::survey::Asked;
+use weft_desired::service::Candidates;
 
 /// Where a password to be added comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -25,11 +25,11 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use weft_api::ContainerId;
 use weft_api::policy::{FormerLabels, SetLabels};
+use weft_desired::policy::Labels;
 use weft_kubernetes::{
     Account, ApiError, Client, Namespace, NetworkPolicy, Node, Pod, Times, Update, reflect,
 };
 use weft_linux::executor;
-use weft_peer::objects::policy::Labels;
 
 use crate::event::{Failure, Input, Reply, Request};
 pub(crate) use departed::departed;

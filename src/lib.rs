@@ -45,7 +45,6 @@ pub mod proxy;
 mod resolver;
 mod run;
 mod runtime_files;
-mod service_backends;
 mod socket;
 pub mod start;
 pub mod state;

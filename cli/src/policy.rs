@@ -13,7 +13,7 @@ use weft_api::policy::{
     ApplyPolicies, DeniedBy, DeniedFlow, PolicyInfo, SPOOFED, Source, TestPolicies, TestedPolicies,
 };
 use weft_api::report::{Reach, Report};
-use weft_peer::objects::policy::{Direction, Policy, PolicyId};
+use weft_desired::policy::{Direction, Policy, PolicyId};
 use weft_wire::PeerName;
 
 use crate::args::policy::{ApplyPolicyArgs, PolicyCommand, TestPolicyArgs};

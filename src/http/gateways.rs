@@ -7,7 +7,7 @@ use axum::routing::{delete, get};
 use axum::{Json, Router};
 use tokio::time::{Instant, sleep};
 use weft_api::{Cidr, ContainerId, gateway as api, routes};
-use weft_peer::objects::gateway::{Gateway, GatewayError, check};
+use weft_desired::gateway::{Gateway, GatewayError, check};
 
 use super::inner_addresses::inner_address;
 use super::{Answer, Body, Node, Segment, ask};

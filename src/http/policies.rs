@@ -16,10 +16,10 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::{ContainerId, policy as api, routes};
-use weft_linux::ruleset;
-use weft_peer::objects::policy::{
+use weft_desired::policy::{
     Container, Denied, Packet, Policy, PolicyId, Verdict, admit, compile, denied, label_keys,
 };
+use weft_linux::ruleset;
 
 use self::unique_keys::UniqueKeys;
 use super::{Answer, Body, Node, Segment as OfPath, ask};

@@ -9,13 +9,13 @@ use axum::routing::{delete, get};
 use axum::{Json, Router};
 use tokio::time::{Instant, sleep};
 use weft_api::{Cidr, ContainerId, routes, service as api};
-use weft_peer::objects::service::{Service, check};
+use weft_desired::service::{Service, check};
 
 use super::inner_addresses::{default_subnets, inner_address};
 use super::{Answer, Body, Node, Segment, ask};
 use crate::event::{Failure, Request, ServiceView};
 use crate::node::service_holder;
-use crate::service_backends::overshadowed;
+use weft_desired::service::overshadowed;
 
 pub(super) fn routes() -> Router<Node> {
     let remove = ask(|Segment(name), reply| Request::RemoveService(name, reply));

@@ -3,8 +3,8 @@
 use std::fmt::{self, Write};
 
 use weft_api::policy::{NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL, PORTS_LABEL, selectable};
+use weft_desired::policy::Labels;
 use weft_kubernetes::Pod;
-use weft_peer::objects::policy::Labels;
 
 /// Namespace and name; the namespace is empty for what is in none.
 pub(crate) type Name = (String, String);

@@ -9,8 +9,8 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use weft_desired::policy::{Labels, Namespaces, Policy, PolicyId};
 use weft_kubernetes::{Namespace, NetworkPolicy, Node, Object, Pod, Update};
-use weft_peer::objects::policy::{Labels, Namespaces, Policy, PolicyId};
 
 use super::pod::{self, Name, PodRef};
 

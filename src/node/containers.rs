@@ -8,9 +8,9 @@ use std::time::Instant;
 use weft_api::bypass::{Bypass, OTHER_NETWORKS_LABEL, OtherNetwork};
 use weft_api::policy::{FormerLabels, SetLabels};
 use weft_api::{Cidr, ContainerId};
+use weft_desired::policy::{Container, Direction, Labels, NegatedKeys};
 use weft_gossip::{ContainerEntry, Entry};
 use weft_linux::attach::OtherLink;
-use weft_peer::objects::policy::{Container, Direction, Labels, NegatedKeys};
 use weft_wire::PeerName;
 
 use super::Node;
@@ -207,8 +207,7 @@ impl Node {
 
     /// Publishes the data about local containers that selectors need; nothing if there are no selectors.
     pub(super) fn publish_containers(&mut self, now: Instant) {
-        let mut keys =
-            weft_peer::objects::policy::label_keys(self.policies.all().map(AsRef::as_ref));
+        let mut keys = weft_desired::policy::label_keys(self.policies.all().map(AsRef::as_ref));
         keys.extend(self.policies.has_any().then_some(OTHER_NETWORKS_LABEL));
         keys.extend(self.gateways.label_keys());
         keys.extend(self.services.label_keys());

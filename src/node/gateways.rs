@@ -17,13 +17,14 @@ use std::time::{Duration, Instant};
 use tracing::info;
 use weft_api::Cidr;
 use weft_api::gateway as api;
+use weft_desired::gateway::{Carried, Gateway, Rank};
+use weft_desired::policy::Labels;
 use weft_gossip::{CarrierEntry, Entry};
 use weft_linux::Netlink;
 use weft_linux::gateway::routes::Reconciler as RouteReconciler;
 use weft_linux::gateway::{Instance, Reconciler, UplinkSpec};
 use weft_linux::ruleset::{Ordered, Ruleset};
-use weft_peer::objects::gateway::{Candidacy, Carried, Gateway, Own, Rank, Rival};
-use weft_peer::objects::policy::Labels;
+use weft_peer::objects::candidacy::{Candidacy, Own, Rival};
 use weft_wire::PeerName;
 
 use super::Node;
@@ -85,8 +86,8 @@ impl Gateways {
             reconciler: Reconciler::start(netlink.clone(), bridge),
             routes: RouteReconciler::start(netlink.clone()),
             rules: Ruleset::start(
-                weft_peer::objects::gateway::TABLE,
-                weft_peer::objects::gateway::LIST_COMMAND,
+                weft_desired::gateway::TABLE,
+                weft_desired::gateway::LIST_COMMAND,
                 OLD_RULES_LIFETIME,
             ),
             // Rules of the last run may be there.
@@ -347,7 +348,7 @@ impl Node {
                     gateway: Gateway::clone(gateway),
                 }
             });
-            weft_peer::objects::gateway::rules(&bridge, &carried.collect::<Vec<_>>(), is_exposed)
+            weft_desired::gateway::rules(&bridge, &carried.collect::<Vec<_>>(), is_exposed)
         };
         let ordered = self.gateways.rules.order(make);
         // A gateway does not wait for the rules of each container that comes.

@@ -185,10 +185,7 @@ impl Node {
     }
 
     /// A pod's current labels from the API server, if it is on this node.
-    pub(super) fn present_labels(
-        &self,
-        told: &SetLabels,
-    ) -> Option<weft_peer::objects::policy::Labels> {
+    pub(super) fn present_labels(&self, told: &SetLabels) -> Option<weft_desired::policy::Labels> {
         let pod = PodRef::of(told.engine.as_ref()?)?;
         self.cluster.view.labels(&pod).cloned()
     }

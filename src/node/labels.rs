@@ -7,8 +7,8 @@ use weft_api::ContainerId;
 use weft_api::policy::{MAX_LABELS, NAMESPACE_LABEL, SetLabels, is_health_only, selectable};
 use weft_api::project::project_of;
 use weft_api::types::is_engine_id;
+use weft_desired::policy::{Labels, PolicyId, namespace};
 use weft_engines::docker::ENDPOINT_PREFIX;
-use weft_peer::objects::policy::{Labels, PolicyId, namespace};
 
 use crate::state::State;
 use crate::state::recovery::LABELS_LOST;

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use weft_api::ContainerId;
 use weft_api::policy::Source;
 use weft_api::report::Kubernetes;
+use weft_desired::policy::script::{self, Host, Interface};
+use weft_desired::policy::{Namespaces, Policy, PolicyId, compile};
 use weft_linux::ruleset::{Ordered, Ruleset, Stamps};
-use weft_peer::objects::policy::script::{self, Host, Interface};
-use weft_peer::objects::policy::{Namespaces, Policy, PolicyId, compile};
 use weft_router::frames::macs::bindings::BindingView;
 use weft_wire::PeerName;
 
@@ -64,8 +64,8 @@ impl Policies {
             namespaces: Arc::default(),
             rules: Ruleset::start_interlocked(
                 (
-                    weft_peer::objects::policy::TABLE,
-                    weft_peer::objects::policy::LIST_COMMAND,
+                    weft_desired::policy::TABLE,
+                    weft_desired::policy::LIST_COMMAND,
                 ),
                 STARTUP_GRACE,
                 STAMPS,
@@ -197,7 +197,7 @@ impl Node {
         host.known_addresses.extend(published);
         let make = move || {
             if policies.is_empty() {
-                return weft_peer::objects::policy::Parts::new();
+                return weft_desired::policy::Parts::new();
             }
             let mut host = host.clone();
             for (addr, mac) in registered.iter() {
@@ -205,7 +205,7 @@ impl Node {
                 host.known_macs.insert(mac);
             }
             let policies = policies.iter().map(Arc::as_ref);
-            weft_peer::objects::policy::script(
+            weft_desired::policy::script(
                 &compile(policies, &containers, &namespaces),
                 &host,
                 &names,

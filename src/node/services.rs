@@ -12,18 +12,18 @@ use std::time::Duration;
 
 use weft_api::ContainerId;
 use weft_api::service::HEALTH_LABEL;
+use weft_desired::service::{Balanced, Service};
 use weft_dns::{FixedNames, Name};
 use weft_linux::Netlink;
 use weft_linux::container_rules::ContainerRules;
 use weft_linux::ruleset::Ruleset;
-use weft_peer::objects::service::{Balanced, Service};
 use weft_wire::PeerName;
 
 use super::Node;
 use super::shared::SharedObjects;
 use crate::event::{Failure, ServiceView};
-use crate::service_backends::{Candidates, overshadowed};
 use crate::state::{BindingState, State};
+use weft_desired::service::{Candidates, overshadowed};
 
 /// How long the rules of an earlier run stay, until other peers have published their containers again.
 const OLD_RULES_LIFETIME: Duration = Duration::from_secs(3);
@@ -49,14 +49,10 @@ impl Services {
         Self {
             shared: SharedObjects::at_start(&state.services),
             names: Arc::default(),
-            rules: ContainerRules::start(
-                netlink,
-                weft_peer::objects::service::TABLE,
-                OLD_RULES_LIFETIME,
-            ),
+            rules: ContainerRules::start(netlink, weft_desired::service::TABLE, OLD_RULES_LIFETIME),
             own_rules: Ruleset::start(
-                weft_peer::objects::service::TABLE,
-                weft_peer::objects::service::LIST_COMMAND,
+                weft_desired::service::TABLE,
+                weft_desired::service::LIST_COMMAND,
                 OLD_RULES_LIFETIME,
             ),
             has_own_rules: true,
@@ -101,8 +97,8 @@ impl Node {
         let make = Arc::new(move || {
             let balanced = services.iter().map(|service| candidates.balance(service));
             let balanced: Vec<Balanced> = balanced.collect();
-            let marks = weft_peer::objects::service::marks(&balanced);
-            (weft_peer::objects::service::rules(&balanced), marks)
+            let marks = weft_desired::service::marks(&balanced);
+            (weft_desired::service::rules(&balanced), marks)
         });
         let clients = { self.service_clients() }.map(|binding| binding.port.clone());
         let clients = clients.collect();
@@ -113,7 +109,7 @@ impl Node {
             self.services.has_own_rules = is_exposed;
             let parts = move || match is_exposed {
                 true => make().0,
-                false => weft_peer::objects::service::Parts::new(),
+                false => weft_desired::service::Parts::new(),
             };
             self.services.own_rules.order(parts);
         }

@@ -245,10 +245,10 @@ impl Published {
 
 #[cfg(test)]
 mod tests {
+    use weft_desired::gateway::Gateway;
+    use weft_desired::policy::Policy;
+    use weft_desired::service::Service;
     use weft_gossip::Kind;
-    use weft_peer::objects::gateway::Gateway;
-    use weft_peer::objects::policy::Policy;
-    use weft_peer::objects::service::Service;
 
     use super::*;
 

@@ -9,12 +9,12 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use weft_api::Cidr;
+use weft_desired::gateway::Gateway;
+use weft_desired::policy::Policy;
+use weft_desired::service::Service;
 use weft_dns::{Domain, Name};
 use weft_gossip::Object;
 use weft_ipam::{Init, Pools, PoolsConfig, Rules, Saved, Times};
-use weft_peer::objects::gateway::Gateway;
-use weft_peer::objects::policy::Policy;
-use weft_peer::objects::service::Service;
 use weft_router::Target;
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 

@@ -3,11 +3,11 @@
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
 
+use weft_desired::gateway::{Carried, Gateway};
+use weft_desired::policy::script::Host;
+use weft_desired::policy::{Container, Labels, Namespaces, Parts, Policy, compile};
+use weft_desired::service::{Balanced, Service};
 use weft_gossip::Object;
-use weft_peer::objects::gateway::{Carried, Gateway};
-use weft_peer::objects::policy::script::Host;
-use weft_peer::objects::policy::{Container, Labels, Namespaces, Parts, Policy, compile};
-use weft_peer::objects::service::{Balanced, Service};
 
 /// A manifest of any kind: it is passed on unchanged, and nothing in it breaks out of its place in an nftables script.
 pub(super) fn run(data: &[u8]) {
@@ -24,7 +24,7 @@ pub(super) fn run(data: &[u8]) {
         };
         let verdicts = compile([&policy], &[container], &Namespaces::new());
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        check(&weft_peer::objects::policy::script(
+        check(&weft_desired::policy::script(
             &verdicts,
             &Host::default(),
             &hasher,
@@ -32,14 +32,14 @@ pub(super) fn run(data: &[u8]) {
     }
     if let Some(service) = parse::<Service>(text) {
         let containers = [(&labels, &addresses[..])].into_iter();
-        check(&weft_peer::objects::service::rules(&[Balanced::new(
+        check(&weft_desired::service::rules(&[Balanced::new(
             service.into(),
             containers,
         )]));
     }
     if let Some(gateway) = parse::<Gateway>(text) {
         let users = gateway.user(&labels, &addresses).into_iter().collect();
-        check(&weft_peer::objects::gateway::rules(
+        check(&weft_desired::gateway::rules(
             "weft",
             &[Carried { gateway, users }],
             true,

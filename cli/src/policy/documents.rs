@@ -8,7 +8,7 @@ use saphyr::{LoadableYamlNode, MarkedYaml, Scalar, YamlData};
 use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Map, Number, Value};
 use weft_api::values::decoded;
-use weft_peer::objects::policy::Step;
+use weft_desired::policy::Step;
 
 /// A document of a file, or an item of a Kubernetes list.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use weft_api::gateway as api;
-use weft_peer::objects::gateway::{Gateway, Rank};
+use weft_desired::gateway::{Gateway, Rank};
 
 use super::Node;
 use crate::event::{GatewayState, GatewayView};

@@ -16,7 +16,7 @@ use std::env;
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::json;
-use weft_peer::objects::policy::{Container, Namespaces, Packet, Verdict, compile};
+use weft_desired::policy::{Container, Namespaces, Packet, Verdict, compile};
 
 use self::model::{Dice, End, Pod, Policy, allows};
 use super::probes::PORTS;
@@ -133,7 +133,7 @@ fn the_compiler_gives_the_verdicts_of_the_model() {
         let (world, _) = World::random(seed);
         let manifests = world.policies.iter().map(|policy| policy.manifest("p"));
         let policies: Vec<_> = manifests
-            .map(|manifest| weft_peer::objects::policy::Policy::new(manifest).unwrap())
+            .map(|manifest| weft_desired::policy::Policy::new(manifest).unwrap())
             .collect();
         let container = |(n, pod): (usize, &Pod)| Container {
             labels: Some(pod.labels()),

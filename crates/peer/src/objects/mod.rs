@@ -1,5 +1,3 @@
 //! The objects that all peers agree on.
 
-pub mod gateway;
-pub mod policy;
-pub mod service;
+pub mod candidacy;

@@ -8,9 +8,9 @@ use super::{
     Direction, EgressRule, IngressRule, IpBlock, KIND, Number, Peer, Policy, Port, Protocol, Spec,
     VERSION,
 };
-use crate::objects::policy::field::{Field, Origin, Read};
-use crate::objects::policy::id::PolicyId;
-use crate::objects::policy::selector::{DEFAULT_NAMESPACE, Selector};
+use crate::policy::field::{Field, Origin, Read};
+use crate::policy::id::PolicyId;
+use crate::policy::selector::{DEFAULT_NAMESPACE, Selector};
 
 pub(super) fn policy(manifest: &Field<'_>) -> Read<Policy> {
     // The fields of another kind are unknown too, but that is not the cause.

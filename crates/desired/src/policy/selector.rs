@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use weft_api::policy::{NAMESPACE_LABEL, check_label};
 
-use crate::objects::policy::field::{Field, Origin, Read};
+use crate::policy::field::{Field, Origin, Read};
 
 /// Labels of a container or of a namespace.
 pub type Labels = BTreeMap<String, String>;

@@ -8,7 +8,9 @@ use weft_api::{Cidr, gateway as api};
 use weft_gossip::{Kind, Object};
 use weft_wire::PeerName;
 
-use crate::objects::gateway::candidacy::Rank;
+/// A host's rank among the candidates for a gateway; the lowest carries it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank(pub usize, pub PeerName);
 
 /// A gateway that all peers agree on.
 ///

@@ -9,8 +9,10 @@
 //!
 //! Nothing here does I/O or reads a clock. Start with [`Service`], then [`rules`].
 
+mod backends;
 mod object;
 mod rules;
 
+pub use backends::{Candidates, overshadowed};
 pub use object::{Service, ServiceError, check};
 pub use rules::{Balanced, LIST_COMMAND, Parts, TABLE, marks, rules};

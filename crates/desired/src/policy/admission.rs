@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use weft_gossip::SharedSet;
 
-use crate::objects::policy::field::ManifestError;
-use crate::objects::policy::manifest::Policy;
+use crate::policy::field::ManifestError;
+use crate::policy::manifest::Policy;
 
 /// The first manifest that is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use weft_api::service::{HEALTH_LABEL, HEALTHY, Port, Protocol};
 
-use crate::objects::service::Service;
+use crate::service::Service;
 
 /// The parts of a table, keyed by level and name, each with the scripts that create and delete it.
 pub type Parts = BTreeMap<(u8, String), [String; 2]>;
@@ -176,7 +176,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::objects::service::object::tests::service;
+    use crate::service::object::tests::service;
 
     #[test]
     fn who_is_ill_does_not_serve() {

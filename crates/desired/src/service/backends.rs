@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use weft_peer::objects::policy::Container;
-use weft_peer::objects::service::{Balanced, Service};
+use crate::policy::Container;
+use crate::service::{Balanced, Service};
 
 /// Why a service does not work, if another of these, which come in the order of their names, has its address.
-pub(crate) fn overshadowed<'a>(
+pub fn overshadowed<'a>(
     service: &Service,
     all: impl Iterator<Item = &'a Arc<Service>>,
 ) -> Option<String> {
@@ -21,16 +21,16 @@ pub(crate) fn overshadowed<'a>(
 
 /// Candidate backends.
 #[derive(Debug)]
-pub(crate) struct Candidates {
+pub struct Candidates {
     /// Of hosts within reach.
-    pub(crate) reached: Vec<Container>,
+    pub reached: Vec<Container>,
     /// On hosts that were just lost and may be back soon, for example after a router upgrade.
-    pub(crate) lost: Vec<Container>,
+    pub lost: Vec<Container>,
 }
 
 impl Candidates {
     /// Selects the backends. If there are no others, uses those on lost hosts, so that connections wait for them.
-    pub(crate) fn balance(&self, service: &Arc<Service>) -> Balanced {
+    pub fn balance(&self, service: &Arc<Service>) -> Balanced {
         let of = |containers: &[Container]| {
             let containers = containers.iter();
             let containers =

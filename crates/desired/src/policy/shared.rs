@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use weft_api::policy::{NAMESPACE_LABEL, PORTS_LABEL};
 use weft_gossip::{Kind, Object};
 
-use crate::objects::policy::id::PolicyId;
-use crate::objects::policy::manifest::Policy;
-use crate::objects::policy::selector::{ABSENT_LABEL, Labels, Selector};
+use crate::policy::id::PolicyId;
+use crate::policy::manifest::Policy;
+use crate::policy::selector::{ABSENT_LABEL, Labels, Selector};
 
 impl Object for Policy {
     const KIND: Kind = Kind::Policy;

@@ -26,8 +26,8 @@ use std::net::IpAddr;
 
 use weft_wire::MacAddr;
 
-use crate::objects::policy::compile::{Grant, Peers, Ports, Rule, Verdicts};
-use crate::objects::policy::manifest::{Direction, IpBlock, Protocol};
+use crate::policy::compile::{Grant, Peers, Ports, Rule, Verdicts};
+use crate::policy::manifest::{Direction, IpBlock, Protocol};
 
 /// The parts of a table, keyed by level and name. Each has the scripts that create and delete it, and depends only on
 /// parts of lower levels.
@@ -298,8 +298,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::objects::policy::compile::{Container, compile};
-    use crate::objects::policy::manifest::Policy;
+    use crate::policy::compile::{Container, compile};
+    use crate::policy::manifest::Policy;
 
     #[test]
     fn a_change_leaves_all_else_as_it_is() {

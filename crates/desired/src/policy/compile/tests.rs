@@ -330,7 +330,7 @@ fn a_label_that_another_host_has_not_been_asked_for_is_not_taken_for_absent() {
     // The client's host has not heard of the policy yet, and then it has.
     for (known, expected) in [(0, "ingress of default/p"), (1, "")] {
         let mut client = container("10.0.0.1", "");
-        let keys = crate::objects::policy::NegatedKeys::of(policies[..known].iter());
+        let keys = crate::policy::NegatedKeys::of(policies[..known].iter());
         keys.note_absent(client.labels.as_mut().unwrap());
         let containers = [client, container("10.0.0.2", "")];
         let verdicts = compile(&policies, &containers, &Namespaces::new());

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use weft_api::policy::{DeniedFlow, SPOOFED};
 
-use crate::objects::policy::Container;
+use crate::policy::Container;
 
 /// The `nft` arguments that list them, for each family.
 pub const LIST: [&[&str]; 2] = [

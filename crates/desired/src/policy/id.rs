@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-use crate::objects::policy::selector::DEFAULT_NAMESPACE;
+use crate::policy::selector::DEFAULT_NAMESPACE;
 
 /// A policy's id: `NAMESPACE/NAME`. Both parts are DNS labels or names of at most 253 bytes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

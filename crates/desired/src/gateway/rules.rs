@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::IpAddr;
 
-use crate::objects::gateway::Gateway;
+use crate::gateway::Gateway;
 
 /// The parts of a table, keyed by level and name, each with the scripts that create and delete it.
 pub type Parts = BTreeMap<(u8, String), [String; 2]>;
@@ -121,7 +121,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::objects::gateway::object::tests::gateway;
+    use crate::gateway::object::tests::gateway;
 
     #[test]
     fn the_smaller_subnet_counts_and_nothing_else_passes() {

@@ -9,9 +9,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use weft_api::Cidr;
 
-use crate::objects::policy::field::{Field, ManifestError, Origin};
-use crate::objects::policy::id::PolicyId;
-use crate::objects::policy::selector::{Labels, Selector, namespace};
+use crate::policy::field::{Field, ManifestError, Origin};
+use crate::policy::id::PolicyId;
+use crate::policy::selector::{Labels, Selector, namespace};
 
 /// Who may talk to the containers that are selected, and whom they may talk to.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use weft_api::policy::PORTS_LABEL;
 
-use crate::objects::policy::id::PolicyId;
-use crate::objects::policy::manifest::{Direction, IpBlock, Number, Peer, Policy, Port, Protocol};
-use crate::objects::policy::selector::{Labels, namespace};
+use crate::policy::id::PolicyId;
+use crate::policy::manifest::{Direction, IpBlock, Number, Peer, Policy, Port, Protocol};
+use crate::policy::selector::{Labels, namespace};
 
 /// The label that every namespace has, with its name.
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";

@@ -13,11 +13,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft_wire::PeerName;
-
-/// A host's rank among the candidates for a gateway; the lowest carries it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Rank(pub usize, pub PeerName);
+use weft_desired::gateway::Rank;
 
 /// The state of this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,6 +84,8 @@ pub const HOLD: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
+    use weft_wire::PeerName;
+
     use super::*;
 
     fn rank(place: usize) -> Rank {
