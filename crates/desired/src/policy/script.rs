@@ -41,7 +41,7 @@ const CONTAINER: u8 = 3;
 const ELEMENT: u8 = 4;
 
 /// What the rules need to know beside the verdicts.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Host {
     /// The host's own addresses; all traffic between them and its containers passes.
     pub addresses: BTreeSet<IpAddr>,
@@ -54,7 +54,7 @@ pub struct Host {
 }
 
 /// An interface of a local container.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interface {
     /// The container's id.
     pub container: String,

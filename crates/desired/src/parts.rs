@@ -1,0 +1,170 @@
+//! The parts of the desired state.
+//!
+//! Policies, services and containers are shared by `Arc`, and one that has not changed keeps its allocation. So
+//! comparing two versions, and finding what is new in one, costs a comparison of pointers for each.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use weft_api::Cidr;
+use weft_wire::{MacAddr, NetworkKey};
+
+use crate::gateway::Gateway;
+use crate::policy::script::Host;
+use crate::policy::{Container, Namespaces, Policy};
+use crate::service::Service;
+
+/// The links of this host's networks. Those of the default network are fixed when the router starts.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Links {
+    /// The host's own addresses in the default network.
+    pub exposed: BTreeSet<Cidr>,
+    /// The other networks, each with the names that its links may have: the first that are free or its own are taken.
+    pub networks: BTreeMap<NetworkKey, Vec<LinkNames>>,
+}
+
+/// The links of one network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LinkNames {
+    /// Where containers are plugged in.
+    pub bridge: String,
+    /// The router's port on it.
+    pub tap: String,
+}
+
+/// What the host's packet filter must let through.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HostFilter {
+    /// The bridges of all networks.
+    pub bridges: BTreeSet<String>,
+    /// Whether containers have IPv6 addresses.
+    pub has_ipv6: bool,
+    /// Set while the host has addresses in the default network, or may carry a gateway.
+    pub exposed: Option<Exposed>,
+}
+
+/// A host that forwards between the default network and the world.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Exposed {
+    /// The default network's bridge.
+    pub bridge: String,
+    /// The TCP port that is blocked for traffic from the bridge.
+    pub control_port: u16,
+    /// The subnets whose addresses are translated.
+    pub masqueraded: Vec<Masqueraded>,
+}
+
+/// A subnet whose addresses are translated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Masqueraded {
+    /// The host's address in it.
+    pub cidr: Cidr,
+    /// Whether the host is the default gateway for the subnet's containers.
+    pub is_gateway: bool,
+}
+
+/// The VXLAN, which exists only while some host is admitted and the guard of its port is in place.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FastDatapath {
+    /// If not, what an earlier run left is removed at once instead of being adopted.
+    pub is_enabled: bool,
+    /// The hosts that may send to it.
+    pub admitted: BTreeSet<Ipv4Addr>,
+}
+
+/// What the table of policies is built from. Without policies there is no table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PolicyRules {
+    /// All policies, from any source.
+    pub policies: Vec<Arc<Policy>>,
+    /// The labels of Kubernetes namespaces.
+    pub namespaces: Arc<Namespaces>,
+    /// The containers of all hosts.
+    pub containers: Vec<Arc<Container>>,
+    /// This host's addresses and interfaces.
+    pub host: Host,
+    /// Whether a new run has caught up with its peers. Until then a table of an earlier run stays as it is, and the part
+    /// does not count as applied; where there is none, the table is written at once.
+    pub is_complete: bool,
+}
+
+/// What the table of services is built from. Without services there is no table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ServiceRules {
+    /// All services, in the order of their names.
+    pub services: Vec<Arc<Service>>,
+    /// The containers of hosts within reach.
+    pub reached: Vec<Arc<Container>>,
+    /// The containers of hosts that were just lost, which serve only if no others do.
+    pub lost: Vec<Arc<Container>>,
+    /// As [`PolicyRules::is_complete`].
+    pub is_complete: bool,
+}
+
+/// What the table of gateways is built from. Without gateways there is no table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GatewayRules {
+    /// The default network's bridge.
+    pub bridge: String,
+    /// The gateways that this host may carry and has an uplink for.
+    pub gateways: Vec<Arc<Gateway>>,
+    /// The containers of all hosts.
+    pub containers: Vec<Arc<Container>>,
+    /// Whether the host has addresses of its own in the network.
+    pub is_exposed: bool,
+    /// As [`PolicyRules::is_complete`].
+    pub is_complete: bool,
+}
+
+/// A gateway that this host may carry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GatewayInstance {
+    /// The gateway.
+    pub gateway: Arc<Gateway>,
+    /// Whether this host has its addresses. They expire unless the driver renews them.
+    pub is_active: bool,
+    /// Whether to announce the addresses to neighbours, because another host has or had them.
+    pub announces: bool,
+}
+
+/// This host's containers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Containers {
+    /// Their interfaces, by the names of the host's ends. One that is deleted while it is listed here is made again.
+    pub ports: BTreeMap<String, ContainerPort>,
+    /// The services, for the containers of the default network; `None` if there never was one, so that none has a table.
+    pub services: Option<ServiceRules>,
+}
+
+/// An interface of a container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContainerPort {
+    /// Its network.
+    pub network: NetworkKey,
+    /// Its MAC, which the bridge ties to the port.
+    pub mac: MacAddr,
+    /// The subnets that it reaches through gateways, each with the gateway's address; `None` if there never was a gateway.
+    pub routes: Option<BTreeMap<Cidr, IpAddr>>,
+}
+
+/// Where a bridge sends the frames for a MAC. MACs are too many to compare as a whole, so each change is passed on its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Placement {
+    /// To whichever port the bridge learns: the MAC is local or unknown.
+    Learned,
+    /// To the router.
+    Router {
+        /// Whether it stays so even if a local container sends from this MAC.
+        is_pinned: bool,
+        /// Whether an entry of an earlier run on the VXLAN stays, because the peer's datapath is not decided yet.
+        may_adopt: bool,
+    },
+    /// Through the VXLAN, or to the router while that cannot be done.
+    Vxlan {
+        /// The peer's host and port.
+        to: (Ipv4Addr, u16),
+        /// As for [`Placement::Router`].
+        is_pinned: bool,
+    },
+}
