@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
-use weft_cli::{examples, values};
+use weft_cli::values;
 
 use crate::Weft;
 
@@ -34,17 +34,19 @@ fn every_command_that_is_recommended_can_be_typed() {
 
 #[test]
 fn every_command_has_an_example_that_can_be_typed() {
-    let definition = examples::add(Weft::command());
+    let definition = Weft::command();
     for command in definition.get_subcommands().filter(|c| !c.is_hide_set()) {
-        let help = command.get_after_help().map(ToString::to_string);
-        let name = command.get_name();
-        assert!(help.is_some_and(|help| help.contains("Example")), "{name}");
-    }
-    let typed = examples::ALL.iter().flat_map(|(_, examples)| *examples);
-    for (typed, _) in typed {
-        let command = inner(typed).unwrap_or_else(|| (*typed).to_owned());
-        if command.starts_with("weft ") {
-            assert_eq!(can_be_typed(&command), Ok(()), "{typed}");
+        let help = command
+            .get_after_help()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        let (_, examples) = help.split_once("Example").expect(command.get_name());
+        for line in examples.lines().skip(1) {
+            let typed = line.trim().split("   ").next().unwrap();
+            let command = inner(typed).unwrap_or_else(|| typed.to_owned());
+            if command.starts_with("weft ") {
+                assert_eq!(can_be_typed(&command), Ok(()), "{typed}");
+            }
         }
     }
 }

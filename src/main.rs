@@ -15,8 +15,8 @@ use weft::state::command::{self as state, StateArgs};
 use weft::{launch, plugin, proxy, start};
 use weft_cli::commands::lab::LabArgs;
 use weft_cli::{
-    ClientCommand, GlobalArgs, LaunchArgs, Output, ProxyArgs, examples, exit, greeting, values,
-    variables, weave, weave_name, with_causes,
+    ClientCommand, GlobalArgs, LaunchArgs, Output, ProxyArgs, exit, greeting, values, variables,
+    weave, weave_name, with_causes,
 };
 use weft_engines::cni::{self, netavark};
 use weft_engines::runtime;
@@ -47,6 +47,7 @@ enum Command {
     Plugin(plugin::PluginArgs),
     State(StateArgs),
     /// Print what has a shell complete weft's commands: `source <(weft completion bash)`
+    #[command(after_help = "Example:\n  source <(weft completion bash)")]
     Completion {
         /// Which shell is to complete weft's commands
         #[arg(value_name = "SHELL")]
@@ -84,9 +85,7 @@ fn main() -> ExitCode {
         Command::Completion { shell } => {
             completion::complete(shell, Weft::command()).map_err(Into::into)
         }
-        Command::ManPages { to } => {
-            completion::pages(&to, examples::add(Weft::command())).map_err(Into::into)
-        }
+        Command::ManPages { to } => completion::pages(&to, Weft::command()).map_err(Into::into),
         Command::Launch(mut args) => {
             say(&global, &unused(&args, &asked.variables));
             let set = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());

@@ -44,6 +44,9 @@ use crate::program::companion;
 ///
 /// `weft launch` does so by itself, unless told --no-plugin. Ends when its socket is deleted.
 #[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Example:
+  weft plugin")]
 pub struct PluginArgs {
     /// Where dockerd looks for the plugin; the file's name is the driver's
     #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = flag_parsers::socket())]

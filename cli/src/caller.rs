@@ -4,7 +4,7 @@ use serde::Serialize;
 use thiserror::Error;
 use weft_api::{CallError, Client};
 
-use crate::{Output, exit};
+use crate::{Output, exit, with_causes};
 
 /// The requested item does not exist.
 #[derive(Debug, Error)]
@@ -18,13 +18,6 @@ pub(crate) fn call(error: &anyhow::Error) -> Option<&CallError> {
     error.chain().find_map(|cause| cause.downcast_ref())
 }
 
-pub(crate) fn exit_code(error: &anyhow::Error) -> u8 {
-    match error.is::<Missing>() || call(error).is_some_and(CallError::is_not_found) {
-        true => exit::NOT_FOUND,
-        false => exit::ERROR,
-    }
-}
-
 /// The router client and the output of a command.
 pub(crate) struct Caller {
     pub(crate) client: Client,
@@ -32,6 +25,21 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// Prints a command's error, if it has one, and returns its exit code.
+    pub(crate) fn finish(&mut self, done: Done) -> u8 {
+        let Err(error) = done else {
+            return exit::OK;
+        };
+        let refusal = call(&error);
+        self.output
+            .error(&with_causes(&error), refusal.and_then(CallError::hint));
+        if error.is::<Missing>() || refusal.is_some_and(CallError::is_not_found) {
+            exit::NOT_FOUND
+        } else {
+            exit::ERROR
+        }
+    }
+
     /// Prints notes alongside the result.
     pub(crate) fn explain(&mut self, notes: &[String]) {
         notes.iter().for_each(|note| self.output.note(note));

@@ -5,6 +5,13 @@ use std::collections::BTreeMap;
 use anyhow::{anyhow, bail};
 use weft_api::policy::check_label;
 
+/// `role=db`
+pub(crate) fn label(text: &str) -> Result<(String, String), String> {
+    let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
+    let (key, value) = pair.ok_or_else(|| format!("{text:?} is not a label, such as role=db"))?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
 /// Collects labels, none of which may be lost or unable to match.
 pub(crate) fn labels(
     given: impl IntoIterator<Item = (String, String)>,

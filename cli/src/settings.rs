@@ -4,8 +4,6 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use weft_api::types::Setting;
 
-use crate::output::table;
-
 use crate::variables::{LAUNCH, Variables};
 
 /// All settings of `weft launch`, in the order of its help; none for other commands.
@@ -58,12 +56,4 @@ fn setting(arg: &Arg, matches: &ArgMatches, variables: &Variables) -> Option<Set
         },
         from: from.to_owned(),
     })
-}
-
-/// Formats the settings: explicit ones first, then defaults.
-pub(crate) fn text(settings: &[Setting]) -> String {
-    let (default, set): (Vec<_>, Vec<_>) = settings.iter().partition(|s| s.from == "default");
-    let row = |s: &Setting| vec![s.name.clone(), s.value.clone(), s.from.clone()];
-    let rows: Vec<_> = set.into_iter().chain(default).map(row).collect();
-    table(&rows)
 }

@@ -26,7 +26,7 @@ use weft_wire::control::Suite;
 
 use crate::config_file::ConfigFile;
 use crate::variables::{LAUNCH, Variables};
-use crate::{examples, settings, suggestions};
+use crate::{settings, suggestions};
 
 /// A parsed command line.
 #[derive(Debug)]
@@ -69,24 +69,21 @@ fn parse_with<P: Parser>(
         // Let the strict parser report the error.
         Err(_) => None,
     };
-    let parse_strictly = |definition: &Command| {
-        let mut matches = match &clean {
-            Some(clean) => strict(definition.clone(), &|_| false)
-                .try_get_matches_from(words.first().into_iter().chain(clean)),
-            None => strict(definition.clone(), &counts).try_get_matches_from(words),
-        }?;
-        let settings = settings::all(definition, &matches, &variables);
-        P::from_arg_matches_mut(&mut matches).map(|parsed| (parsed, settings))
+    let matches = match &clean {
+        Some(clean) => strict(definition.clone(), &|_| false)
+            .try_get_matches_from(words.first().into_iter().chain(clean)),
+        None => strict(definition.clone(), &counts).try_get_matches_from(words),
     };
-    let (parsed, settings) = parse_strictly(&definition).or_else(|_| {
-        // Only the help needs the examples.
-        let definition = examples::add(definition.clone());
-        parse_strictly(&definition).map_err(|error| {
+    let (parsed, settings) = matches
+        .and_then(|mut matches| {
+            let settings = settings::all(&definition, &matches, &variables);
+            Ok((P::from_arg_matches_mut(&mut matches)?, settings))
+        })
+        .map_err(|error| {
             help(definition.clone(), words)
                 .or_else(|| suggestions::for_unknown_command(&error, &definition, words))
                 .unwrap_or_else(|| variables.blame(error))
-        })
-    })?;
+        })?;
     Ok(ParsedCommand {
         parsed,
         variables,

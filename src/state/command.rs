@@ -24,6 +24,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// The state file, with address ranges and their owners, and the addresses of this host's containers, in clear.
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  weft state show   while the router runs, too
+  weft state edit   after `weft stop`; what you save is checked")]
 pub struct StateArgs {
     #[command(subcommand)]
     command: StateCommand,

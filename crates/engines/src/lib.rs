@@ -1,39 +1,21 @@
-//! Attaches containers to the network from outside the router, by calling `api` and using `net`.
+//! Attaches containers to the network from outside the router, through its API and netlink.
 //!
 //! The router allocates addresses and names and owns the bridge; the process that attaches a container creates the
 //! interface, in its own namespaces. So anything with a network namespace can be attached, and the router needs no
 //! knowledge of Docker.
 //!
-//! [`Target`] and [`AddressSpec`] are what people type; [`find`] turns the first into a
-//! [`Container`]; [`runtime`] and [`proxy`] attach what Docker starts, [`cni`] what podman and Kubernetes do; [`network`] is Docker's plugin, which
-//! [`managed`] has Docker run for a swarm; [`watch`] follows what Docker does; [`adopt`] takes over what Weave Net attached; [`attach`], [`detach`], [`expose`], [`names`] and [`list`] are one command each.
+//! [`attach`] has what any container needs, whatever started it. [`cni`] serves podman and Kubernetes, and [`docker`]
+//! serves Docker.
 //!
 //! Invariant: a command that fails releases everything it acquired.
 #![forbid(unsafe_code)]
 
-pub mod address;
-pub mod adopt;
-mod archive;
 pub mod attach;
 mod calls;
 pub mod cni;
-pub mod detach;
 pub mod docker;
-pub mod expose;
-pub mod find;
-pub mod list;
-pub mod managed;
-pub mod names;
-pub mod network;
-mod obtain;
-pub mod proxy;
-pub mod resolver;
-pub mod runtime;
-pub mod setup;
-pub mod target;
 #[cfg(test)]
 mod testing;
-pub mod watch;
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -42,10 +24,15 @@ use anyhow::anyhow;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-pub use address::{AddressSpec, ParseAddressError};
+pub use attach::address::{AddressSpec, ParseAddressError};
+pub use attach::find::Container;
+pub use attach::target::{ParseTargetError, Target};
 pub use docker::DockerNames;
-pub use find::Container;
-pub use target::{ParseTargetError, Target};
+#[doc(hidden)]
+pub use {
+    attach::find,
+    docker::{adopt, driver as network, proxy, runtime, setup, watch},
+};
 
 /// Adds the failed action and the file's path to a system error.
 pub(crate) fn cannot(action: &str, path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error {

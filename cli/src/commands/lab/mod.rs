@@ -56,6 +56,9 @@ const DEFAULT_NAME: &str = "default";
 /// router, and takes the lab down; it succeeds if all pings do.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "\
+Example:
+  weft lab   three hosts on this machine, and a ping between their containers")]
 pub struct LabArgs {
     #[command(subcommand)]
     command: Option<LabCommand>,

@@ -20,8 +20,8 @@ use super::binding::{plan_interface, register_binding};
 use super::error::AttachError;
 use super::ifname::{IFNAME, host_ifname, is_ifname};
 use crate::AddressSpec;
+use crate::attach::obtain::Obtained;
 use crate::calls::{add_name, own_names, remove_names};
-use crate::obtain::Obtained;
 
 /// A subnet and its next hop.
 pub(crate) type Route = ((IpAddr, u8), IpAddr);

@@ -9,9 +9,9 @@ use weft_api::{CallError, Cidr};
 use weft_linux::attach::AttachError as InterfaceError;
 
 use crate::Target;
-use crate::find::FindError;
-use crate::obtain::ObtainError;
-use crate::target::NETNS_DIR;
+use crate::attach::find::FindError;
+use crate::attach::obtain::ObtainError;
+use crate::attach::target::NETNS_DIR;
 
 /// Why a container is not attached.
 #[derive(Debug, Error)]

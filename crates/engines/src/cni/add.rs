@@ -14,9 +14,9 @@ use super::answer::Answer;
 use super::config::{Call, Config, Route};
 use super::failure::Failure;
 use super::{ADDRESS_TIMEOUT, note};
+use crate::attach::expose::{Masquerade, expose};
+use crate::attach::obtain::{Obtained, usable_subnets};
 use crate::attach::{Attachment, InterfaceRequest, Names, addresses_of, make_ranges};
-use crate::expose::{Masquerade, expose};
-use crate::obtain::{Obtained, usable_subnets};
 
 /// Puts a container on the network. If that fails, all is as it was before.
 pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result<Answer, Failure> {

@@ -22,7 +22,7 @@ use weft_wire::NetworkKey;
 
 use super::config::{Call, Config};
 use super::{add, del};
-use crate::network::NetworkOptions;
+use crate::docker::driver::NetworkOptions;
 
 /// Maximum request size in bytes.
 const MAX_QUESTION: u64 = 1 << 20;

@@ -1,0 +1,381 @@
+//! `weft attach`, `weft detach` and `weft attach-bridge`, with a note if they are slow or have no effect.
+
+use std::net::IpAddr;
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use serde_json::json;
+use weft_api::types::ContainerId;
+use weft_api::{CallError, Cidr, Client, Report};
+use weft_engines::attach::attach;
+use weft_engines::attach::detach::detach;
+use weft_engines::attach::{AttachOptions, bits};
+use weft_engines::docker::Docker;
+use weft_engines::docker::runtime::hosts;
+use weft_engines::{AddressSpec, Container, ParseAddressError, ParseTargetError, Target};
+use weft_linux::{Netlink, bridge_link};
+use weft_wire::NetworkKey;
+
+use crate::caller::{Caller, Done, call};
+use crate::commands::ping::nickname;
+use crate::flag_parsers::Ifname;
+use crate::labels::{label, labels};
+use crate::output::{joined, lines};
+use crate::values::duration;
+use crate::weave::AttachFlags;
+
+/// Put a container on the network, and print its addresses
+///
+/// It gets an interface `ethwe`. Attaching again adds further addresses.
+#[derive(Debug, Clone, Args)]
+#[command(override_usage = "weft attach [OPTIONS] [ADDR]... <CONTAINER>")]
+#[command(after_help = "\
+Arguments:
+  [ADDR]...    Addresses wanted [default: net:default]
+  <CONTAINER>  Docker name or id, pid:N, netns:NAME or netns:/PATH
+
+Addresses:
+  [ip:]A.B.C.D/N  this address, of a subnet with a prefix of N bits
+  net:A.B.C.D/N   any address of this subnet, which becomes a range of its own if it is in none
+  net:default     any address of the default subnet
+
+Examples:
+  weft attach db                    any address of the default subnet
+  weft attach 10.32.7.7/12 db       just this one
+  weft attach netns:/run/netns/c1   no container engine is needed")]
+pub struct AttachArgs {
+    /// Addresses wanted, then the container.
+    #[arg(value_name = "ADDR|CONTAINER", required = true, hide = true)]
+    pub operands: Vec<AddressOrTarget>,
+    /// Name it gets [default: what Docker calls it, if it is a Docker container]
+    #[arg(short, long, value_name = "FQDN", conflicts_with = "without_dns")]
+    pub name: Option<String>,
+    /// Network it is put on: a name, or subnet:A.B.C.D/N for one of Docker's known by its subnet. The
+    /// interface there is called `ethwe-NAME`
+    #[arg(long, value_name = "NAME", value_parser = NetworkKey::typed, default_value = "default")]
+    pub network: NetworkKey,
+    /// Leave multicast to the container's other interfaces
+    #[arg(long)]
+    pub no_multicast_route: bool,
+    /// Give it neither a name nor a route to the resolver
+    #[arg(long)]
+    pub without_dns: bool,
+    /// Label that policies can select, in addition to the container's Docker labels; can be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    pub labels: Vec<(String, String)>,
+    /// Limit its traffic to this many bits per second in each direction, such as 50M
+    #[arg(long, value_name = "RATE", value_parser = bits)]
+    pub bandwidth: Option<u64>,
+    /// Give up if there is no address after this time, such as 30s [default: wait]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub timeout: Option<Duration>,
+    /// Flags of Weave Net.
+    #[command(flatten)]
+    pub weave: AttachFlags,
+}
+
+/// Take a container, or some of its addresses, off the network, and print them
+#[derive(Debug, Clone, Args)]
+#[command(override_usage = "weft detach [OPTIONS] [ADDR]... <CONTAINER>")]
+#[command(after_help = "\
+Arguments:
+  [ADDR]...    Addresses to take away [default: net:default, all of the default subnet]
+  <CONTAINER>  Docker name or id, pid:N, netns:NAME or netns:/PATH; it may have stopped already
+
+Addresses:
+  [ip:]A.B.C.D/N  this address
+  net:A.B.C.D/N   all addresses of this subnet
+  net:default     all addresses of the default subnet
+
+Example:
+  weft detach db")]
+pub struct DetachArgs {
+    /// Addresses to take away, then the container.
+    #[arg(value_name = "ADDR|CONTAINER", required = true, hide = true)]
+    pub(super) operands: Vec<AddressOrTarget>,
+}
+
+/// Connect another bridge of this host to the network, such as docker0 with its containers
+///
+/// Containers there need addresses of their own in the network's range to use it.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Example:
+  weft attach-bridge docker0")]
+pub struct AttachBridgeArgs {
+    /// The other bridge
+    #[arg(value_name = "BRIDGE", default_value = "docker0")]
+    pub(super) bridge: Ifname,
+    /// Take it off again
+    #[arg(long)]
+    pub(super) undo: bool,
+}
+
+/// Print which kind of bridge containers are on
+#[derive(Debug, Clone, Args)]
+#[command(hide = true)]
+pub struct BridgeTypeArgs;
+
+/// An operand of `attach` and `detach`.
+///
+/// Both kinds share one list, because a positional parser cannot tell a lone container from a lone address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AddressOrTarget {
+    /// An address.
+    Address(AddressSpec),
+    /// A container.
+    Target(Target),
+}
+
+impl FromStr for AddressOrTarget {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let lower = text.to_lowercase();
+        let prefixed = lower.starts_with("ip:") || lower.starts_with("net:");
+        let addressed = text.contains('/') && !text.starts_with("netns:");
+        if prefixed || addressed || text.parse::<IpAddr>().is_ok() {
+            let address = address_spec(text).map_err(|error| error.to_string())?;
+            return Ok(Self::Address(address));
+        }
+        let target = text
+            .parse()
+            .map_err(|error: ParseTargetError| error.to_string())?;
+        Ok(Self::Target(target))
+    }
+}
+
+/// Reads an address; `NET:default` means the same.
+pub(super) fn address_spec(text: &str) -> Result<AddressSpec, ParseAddressError> {
+    text.to_lowercase().parse()
+}
+
+/// Addresses on one line, without their prefix lengths, as scripts expect them.
+pub(super) fn show_addresses(caller: &mut Caller, addresses: Vec<Cidr>) -> Done {
+    let line = joined(addresses.iter().map(|cidr| cidr.addr()), " ");
+    let line = (!line.is_empty()).then_some(line);
+    caller.show(&json!({ "addresses": addresses }), |_| lines(line))
+}
+
+pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> Done {
+    let options = AttachOptions {
+        name: args.name,
+        multicast_route: !args.no_multicast_route,
+        dns: !args.without_dns,
+        timeout: args.timeout,
+        network: args.network,
+        labels: labels(args.labels)?,
+        bandwidth: args.bandwidth,
+        ..AttachOptions::default()
+    };
+    let (addresses, target) = operands(args.operands)?;
+    let client = caller.client.clone();
+    let attaching = attach(&client, &target, &addresses, &options);
+    let id = async || Container::find(&target).await.map(|found| found.id).ok();
+    let attached = match patiently(caller, id, attaching).await {
+        Ok(attached) => attached,
+        Err(error) => return Err(with_holder(caller, error.into(), &addresses).await),
+    };
+    caller.explain(&attached.notes);
+    let others = &args.weave.add_host;
+    if args.weave.rewrite_hosts || !others.is_empty() {
+        if let Target::Docker(name) = &target {
+            let addresses: Vec<_> = attached.addresses.iter().map(|cidr| cidr.addr()).collect();
+            let docker = Docker::open().await?;
+            if !hosts::rewrite(&docker, name, &addresses, others).await? {
+                let note = "its /etc/hosts is a user's mount, and is left unchanged";
+                caller.output.note(note);
+            }
+        }
+    }
+    if options.dns {
+        if let Target::Docker(name) = &target {
+            if asks_weft(&client, name).await == Some(false) {
+                caller.output.note(&format!(
+            "{name} does not use weft's resolver, so it does not find the network's containers by name: create it with `docker run $(weft dns-args) …`, or after `weft setup docker --dns` and a restart of dockerd"
+        ));
+            }
+        }
+    }
+    show_addresses(caller, attached.addresses)
+}
+
+pub(super) async fn run_detach(caller: &mut Caller, given: Vec<AddressOrTarget>) -> Done {
+    let (addresses, target) = operands(given)?;
+    let taken = detach(&caller.client, &target, &addresses).await?;
+    for spec in &addresses {
+        let is_it =
+            |taken: &Cidr| matches!(spec, AddressSpec::Exact(c) if c.addr() == taken.addr());
+        if matches!(spec, AddressSpec::Exact(_)) && !taken.iter().any(is_it) {
+            let spec = spec.to_string();
+            let addr = spec.trim_start_matches("ip:");
+            caller
+                .output
+                .note(&format!("{target} has no address {addr}"));
+        }
+    }
+    if addresses.is_empty() && taken.is_empty() {
+        caller
+            .output
+            .note(&format!("{target} is not on the network"));
+    }
+    show_addresses(caller, taken)
+}
+
+pub(super) async fn attach_bridge(caller: &mut Caller, bridge: &Ifname, undo: bool) -> Done {
+    let (links, other) = (Netlink::new()?, bridge.as_str());
+    let list = bridge_link::list_beside(caller.client.socket());
+    if undo {
+        if !bridge_link::part(&links, &list, other).await? {
+            let note = format!("{other} was not on the network");
+            caller.output.note(&note);
+        }
+        return Ok(());
+    }
+    let network = caller.client.network().await?;
+    Ok(bridge_link::join(&links, &list, (&network.bridge, other)).await?)
+}
+
+/// Waits for a container's addresses; if that takes long, prints the reason.
+pub(crate) async fn patiently<T>(
+    caller: &mut Caller,
+    id: impl AsyncFnOnce() -> Option<ContainerId>,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = std::pin::pin!(work);
+    tokio::select! {
+        done = &mut work => done,
+        () = tokio::time::sleep(SILENT_WAIT) => {
+            waits(caller, id().await.as_ref()).await;
+            work.await
+        }
+    }
+}
+
+/// Prints what an address request is waiting for.
+async fn waits(caller: &mut Caller, id: Option<&ContainerId>) {
+    let Ok(report) = caller.client.status().await else {
+        return;
+    };
+    let waits = report.all_pools().flat_map(|ipam| &ipam.pending);
+    let waits = waits.filter(|pending| Some(&pending.container) == id);
+    let mut waits: Vec<String> = waits.map(|pending| pending.waits_for.clone()).collect();
+    if waits.is_empty() {
+        let disk = report.warnings.iter();
+        waits.extend(disk.filter(|w| w.starts_with("the state cannot")).cloned());
+    }
+    let why = match waits.is_empty() {
+        true => "`weft status ipam` says for what".to_owned(),
+        false => waits.join("; "),
+    };
+    caller.output.note(&format!(
+        "still waiting for an address: {why} (Ctrl-C gives up)"
+    ));
+}
+
+/// Adds the address's current holder, if any, to the error.
+pub(super) async fn with_holder(
+    caller: &Caller,
+    error: anyhow::Error,
+    asked: &[AddressSpec],
+) -> anyhow::Error {
+    if !call(&error).is_some_and(CallError::is_conflict) {
+        return error;
+    }
+    for spec in asked {
+        if let AddressSpec::Exact(cidr) = spec {
+            if let Some(holder) = holder(&caller.client, *cidr).await {
+                let text = format!("{error}: {holder}");
+                return error.context(text);
+            }
+        }
+    }
+    error
+}
+
+pub(super) fn bridge_type(caller: &mut Caller) -> Done {
+    caller.show(&"bridge", |kind| format!("{kind}\n"))
+}
+
+/// Whether a Docker container uses weft's resolver; none if there is no resolver, or it cannot be determined.
+async fn asks_weft(client: &Client, container: &str) -> Option<bool> {
+    let resolver = client.network().await.ok()?.dns?;
+    let docker = Docker::open().await.ok()?;
+    weft_engines::docker::resolver::is_asked_by(&docker, container, resolver).await
+}
+
+/// Describes the holder of an address; none if it is unknown.
+async fn holder(client: &Client, cidr: Cidr) -> Option<String> {
+    let here = client.holders(cidr.addr()).await.unwrap_or_default();
+    if let Some(id) = here.first() {
+        return Some(match Target::of_id(id) {
+            Some(target) => format!("{target} has it; `weft detach {cidr} {target}` frees it"),
+            None if id.as_str() == ContainerId::EXPOSE => {
+                format!("this host has it; `weft hide {cidr}` frees it")
+            }
+            None => format!("{id} has it"),
+        });
+    }
+    elsewhere(&client.status().await.ok()?, cidr)
+}
+
+/// The remote container that has an address, judging by names and MACs.
+fn elsewhere(report: &Report, cidr: Cidr) -> Option<String> {
+    let names = report.dns.iter().flat_map(|dns| &dns.entries);
+    let mut named = names.filter(|entry| entry.address == cidr.addr());
+    let macs = &report.router.macs;
+    let by_mac = macs.iter().find(|mac| mac.addresses.contains(&cidr.addr()));
+    let (who, peer) = match (named.next(), by_mac) {
+        (Some(entry), _) => (entry.name.trim_end_matches('.').to_owned(), entry.origin),
+        (None, Some(mac)) => (format!("the container with MAC {}", mac.mac), mac.peer),
+        (None, None) => return None,
+    };
+    Some(format!("{who} on {} has it", nickname(report, peer)))
+}
+
+/// How long a command waits before it prints why.
+const SILENT_WAIT: Duration = Duration::from_secs(5);
+
+/// Splits operands into the addresses and exactly one container.
+pub(crate) fn operands(
+    operands: Vec<AddressOrTarget>,
+) -> anyhow::Result<(Vec<AddressSpec>, Target)> {
+    let mut addresses = Vec::new();
+    let mut container = None;
+    for operand in operands {
+        match operand {
+            AddressOrTarget::Address(address) => addresses.push(address),
+            AddressOrTarget::Target(target) => name_once(&mut container, target)?,
+        }
+    }
+    let container = container.context(
+        "no container is named: end with a Docker name or id, pid:N, netns:NAME or netns:/PATH",
+    )?;
+    Ok((addresses, container))
+}
+
+pub(super) fn name_once(container: &mut Option<Target>, target: Target) -> anyhow::Result<()> {
+    if let Some(first) = container.replace(target.clone()) {
+        bail!("two containers are named, {first} and {target}: name one");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::busy;
+
+    #[test]
+    fn the_container_that_has_an_address_is_named_with_its_host() {
+        let report = busy();
+        let entry = report.dns.as_ref().unwrap().entries.first().unwrap();
+        let cidr = Cidr::of(entry.address, 12);
+        let said = elsewhere(&report, cidr).unwrap();
+        assert!(said.starts_with(entry.name.trim_end_matches('.')), "{said}");
+        assert!(said.ends_with(" has it"), "{said}");
+        assert_eq!(elsewhere(&report, "192.0.2.1/32".parse().unwrap()), None);
+    }
+}

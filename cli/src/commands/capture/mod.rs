@@ -1,0 +1,179 @@
+//! `weft capture`: writes the frames of a container, or those sent to another host, to a file for Wireshark.
+
+pub(super) mod frames;
+mod pcapng;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::IsTerminal;
+use std::io::{self, BufWriter, Write};
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, bail};
+use clap::Args;
+use tokio::time::{MissedTickBehavior, interval};
+use weft_api::{Client, Report};
+use weft_wire::MacAddr;
+
+use self::frames::{Detail, Frames};
+use crate::caller::{Caller, Done};
+use crate::commands::ping::{PingTarget, find};
+
+/// Write frames of a container, or to and from another host, into a file for Wireshark
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Examples:
+  weft capture db -w db.pcapng       what db says and hears, until Ctrl-C
+  weft capture host2 | tshark -r -   what goes to host2 and comes from there, as it does")]
+pub struct CaptureArgs {
+    /// Whose frames: a container's name or address, or a host that they come from or go to [default: all]
+    #[arg(value_name = "NAME|IP|HOST")]
+    pub who: Option<String>,
+    /// The file to write [default: standard output]
+    #[arg(short, long, value_name = "FILE")]
+    pub write: Option<PathBuf>,
+    /// End after so many frames [default: at Ctrl-C]
+    #[arg(short, long, value_name = "N")]
+    pub count: Option<u64>,
+}
+
+pub(super) async fn run(caller: &mut Caller, args: &CaptureArgs) -> Done {
+    let (frames, lost) = capture(&caller.client, args).await?;
+    let mut note = format!("{frames} frames");
+    if lost > 0 {
+        note += &format!("; {lost} came faster than they could be written");
+    }
+    caller.output.note(&note);
+    Ok(())
+}
+
+/// Writes frames until stopped or until the reader goes away; returns how many were written and lost.
+pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Result<(u64, u64)> {
+    if args.write.is_none() && io::stdout().is_terminal() {
+        bail!(
+            "a terminal cannot show frames: name a file with -w, or read them with `weft capture | tshark -r -`"
+        );
+    }
+    let report = client.status().await?;
+    let mut wanted = macs(&report, args.who.as_deref())?;
+    let mut frames = Frames::open(Detail::Everything, &report).await?;
+    // The file may hold an earlier capture, so overwrite it only once the new one can start.
+    let out: Box<dyn Write> = match &args.write {
+        Some(path) => Box::new(File::create(path).context(NOT_WRITTEN)?),
+        None => Box::new(io::stdout()),
+    };
+    let mut file = pcapng::Writer::new(BufWriter::new(out)).context(NOT_WRITTEN)?;
+    let mut looks = interval(LOOK_INTERVAL);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut count = 0;
+    while args.count.is_none_or(|most| count < most) {
+        let written = tokio::select! {
+            Some(frame) = frames.next() => {
+                if !is_of(&frame.bytes, wanted.as_ref()) {
+                    continue;
+                }
+                count += 1;
+                file.frame(&frame.port, SystemTime::now(), &frame.bytes)
+            }
+            _ = looks.tick() => {
+                // Containers come and go, and have new MACs after a restart.
+                if let Ok(report) = client.status().await {
+                    wanted = macs(&report, args.who.as_deref()).unwrap_or(wanted);
+                    frames.follow(&report).await?;
+                }
+                file.flush()
+            }
+            _ = tokio::signal::ctrl_c() => break,
+        };
+        match written {
+            // The reader closed the pipe.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                return Ok((count, frames.lost()));
+            }
+            written => written.context(NOT_WRITTEN)?,
+        }
+    }
+    file.flush().context(NOT_WRITTEN)?;
+    Ok((count, frames.lost()))
+}
+
+/// The MACs to capture; none means all.
+fn macs(report: &Report, who: Option<&str>) -> anyhow::Result<Option<BTreeSet<MacAddr>>> {
+    let Some(who) = who else {
+        return Ok(None);
+    };
+    let wanted = find(report, who);
+    let macs = report.router.macs.iter().filter(|mac| match &wanted {
+        Some(PingTarget::Addresses(wanted)) => {
+            mac.addresses.iter().any(|addr| wanted.contains(addr))
+        }
+        Some(PingTarget::Host(host)) => mac.nickname == host.nickname,
+        None => false,
+    });
+    let macs: BTreeSet<MacAddr> = macs.map(|mac| mac.mac).collect();
+    match macs.is_empty() {
+        true => bail!(
+            "nothing on the network is called {who}: `weft status dns` and `weft peers` have all names"
+        ),
+        false => Ok(Some(macs)),
+    }
+}
+
+/// Whether a frame is from or to one of these MACs, or is broadcast or multicast.
+fn is_of(frame: &[u8], wanted: Option<&BTreeSet<MacAddr>>) -> bool {
+    let Some(wanted) = wanted else {
+        return true;
+    };
+    let is_group = frame.first().is_some_and(|first| first & 1 == 1);
+    // A frame begins with its destination and its source.
+    let mut macs = frame.chunks_exact(6).take(2).flat_map(<[u8; 6]>::try_from);
+    is_group || macs.any(|mac| wanted.contains(&MacAddr::from_bytes(mac)))
+}
+
+const NOT_WRITTEN: &str = "cannot write the frames";
+/// How often names and ports are refreshed, and the output is flushed.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::busy;
+
+    #[tokio::test]
+    async fn a_capture_that_cannot_begin_leaves_the_file_as_it_is() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db.pcapng");
+        std::fs::write(&path, "frames").unwrap();
+        let args = CaptureArgs {
+            who: None,
+            write: Some(path.clone()),
+            count: None,
+        };
+        let client = Client::new(dir.path().join("weft.sock"));
+        assert!(capture(&client, &args).await.is_err());
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "frames");
+    }
+
+    #[test]
+    fn a_name_an_address_and_a_host_lead_to_macs() {
+        let report = busy();
+        assert_eq!(macs(&report, None).unwrap(), None);
+        let known = report
+            .router
+            .macs
+            .iter()
+            .find(|mac| !mac.addresses.is_empty());
+        let known = known.unwrap();
+        let address = known.addresses[0].to_string();
+        for who in [address.as_str(), known.nickname.as_str()] {
+            let found = macs(&report, Some(who)).unwrap().unwrap();
+            assert!(found.contains(&known.mac), "{who}");
+            let mut frame = [0; 60];
+            assert!(!is_of(&frame, Some(&found)));
+            frame[6..12].copy_from_slice(&known.mac.to_bytes());
+            assert!(is_of(&frame, Some(&found)));
+        }
+        assert!(macs(&report, Some("nobody")).is_err());
+    }
+}

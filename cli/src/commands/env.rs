@@ -1,0 +1,275 @@
+//! `weft env`, `weft config` and `weft docker-bridge-ip`: how a shell's `docker` commands reach weft's proxy.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use tokio::net::UnixStream;
+use tokio::time::Instant;
+use weft_api::routes;
+use weft_engines::docker::proxy::{Daemon, socket_beside};
+use weft_engines::docker::{DockerError, socket};
+use weft_linux::attach::inspect;
+use weft_linux::netns::NetNs;
+
+use crate::caller::{Caller, Done};
+
+/// Make `docker run` put containers on the network: `eval $(weft env)`
+///
+/// Prints shell variables that send Docker's commands through weft's proxy. Everything else
+/// works as before; -e WEFT_CIDR=none keeps a container off the network.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Examples:
+  eval $(weft env)             from here on `docker run` puts containers on the network
+  eval $(weft env --restore)   and from here on it does not")]
+pub struct EnvArgs {
+    /// Print what takes it back: `eval $(weft env --restore)`
+    #[arg(long)]
+    pub(super) restore: bool,
+}
+
+/// Print the option that sends a `docker` command through weft's proxy: `docker $(weft config) run`
+#[derive(Debug, Clone, Args)]
+#[command(hide = true)]
+pub struct ConfigArgs;
+
+/// Print the address of Docker's bridge
+#[derive(Debug, Clone, Args)]
+#[command(hide = true)]
+pub struct DockerBridgeIpArgs;
+
+pub(super) async fn run(caller: &mut Caller, restore: bool) -> Done {
+    let env = match env(caller.client.socket(), restore).await {
+        Ok(env) => env,
+        Err(error) => {
+            // Make `eval $(weft env)` fail too; otherwise containers would run without their network.
+            if !restore {
+                caller.output.text("false\n")?;
+            }
+            return Err(error);
+        }
+    };
+    caller.explain(&env.notes);
+    caller.show(&env.variables, |_| env.shell.clone())
+}
+
+/// As Weave Net's: what a `docker` command needs, without a line break.
+pub(super) async fn config(caller: &mut Caller) -> Done {
+    let env = env(caller.client.socket(), false).await?;
+    let host = env.variables.get("DOCKER_HOST").cloned().flatten();
+    caller.show(&env.variables, |_| {
+        host.map(|host| format!("-H={host}")).unwrap_or_default()
+    })
+}
+
+pub(super) async fn docker_bridge_ip(caller: &mut Caller) -> Done {
+    let bridges = inspect(&NetNs::current()?, DOCKER_BRIDGE).await;
+    let bridges = bridges.unwrap_or_default().into_iter();
+    let bridges = bridges.filter(|view| view.name == DOCKER_BRIDGE);
+    let mut addresses = bridges.flat_map(|view| view.addresses);
+    let (ip, _) = addresses
+        .find(|(addr, _)| addr.is_ipv4())
+        .context("there is no bridge docker0 with an IPv4 address on this host")?;
+    caller.show(&ip, |ip| format!("{ip}\n"))
+}
+
+/// The environment changes for a shell.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Env {
+    pub(crate) shell: String,
+    /// The variables as they will be; none = not set.
+    pub(crate) variables: BTreeMap<&'static str, Option<String>>,
+    pub(crate) notes: Vec<String>,
+}
+
+/// What `weft env` prints.
+pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
+    let proxy = socket_beside(router);
+    let now = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let (current, before) = (now(HOST), now(BEFORE));
+    if restore {
+        return restored(&proxy, current.as_deref(), before);
+    }
+    // Only a router starts a proxy, so without one there is nothing to wait for.
+    let timeout = match UnixStream::connect(router).await {
+        Ok(_) => PROXY_TIMEOUT,
+        Err(_) => Duration::ZERO,
+    };
+    if let Err(error) = listens(&proxy, timeout).await {
+        let proxy = proxy.display();
+        bail!(match error.kind() == ErrorKind::PermissionDenied {
+            true => format!(
+                "no permission to open {proxy}: run this as root, or as a member of the group that may use Docker's own socket"
+            ),
+            false => format!(
+                "no proxy listens on {proxy}: start the router with `weft launch`, and Docker if it is not running"
+            ),
+        });
+    }
+    let mut env = led_to(&proxy, current.as_deref(), before);
+    match Daemon(proxy).knows_runtime().await {
+        Ok(true) => {}
+        Ok(false) => env.notes.push(NO_RUNTIME.to_owned()),
+        Err(error) => env.notes.push(error.to_string()),
+    }
+    Ok(env)
+}
+
+/// Waits up to `timeout` for the proxy to listen, since its router may have only just started.
+async fn listens(proxy: &Path, timeout: Duration) -> io::Result<()> {
+    let begin = Instant::now();
+    loop {
+        match UnixStream::connect(proxy).await {
+            Ok(_) => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(error),
+            Err(error) if begin.elapsed() >= timeout => return Err(error),
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+fn led_to(proxy: &Path, current: Option<&str>, before: Option<String>) -> Env {
+    let ours = format!("unix://{}", proxy.display());
+    // If the variable already points to our proxy, keep the value saved earlier.
+    let before = match current {
+        Some(current) if current == ours => before,
+        other => other.map(str::to_owned),
+    };
+    let shell = match &before {
+        Some(before) => format!(
+            "export {HOST}={} {BEFORE}={}\n",
+            quoted(&ours),
+            quoted(before)
+        ),
+        None => format!("export {HOST}={}\n", quoted(&ours)),
+    };
+    Env {
+        shell,
+        variables: BTreeMap::from([(HOST, Some(ours)), (BEFORE, before)]),
+        notes: Vec::new(),
+    }
+}
+
+fn restored(proxy: &Path, current: Option<&str>, before: Option<String>) -> anyhow::Result<Env> {
+    ensure!(
+        current == Some(&format!("unix://{}", proxy.display())),
+        "nothing to restore: DOCKER_HOST does not lead to weft's proxy"
+    );
+    let shell = match &before {
+        Some(before) => format!("export {HOST}={}; unset {BEFORE}\n", quoted(before)),
+        None => format!("unset {HOST} {BEFORE}\n"),
+    };
+    Ok(Env {
+        shell,
+        variables: BTreeMap::from([(HOST, before), (BEFORE, None)]),
+        notes: Vec::new(),
+    })
+}
+
+/// Advice for restoring a shell that points to this router's proxy, once that has stopped; none for other shells.
+pub(crate) fn way_back(router: &Path) -> Option<String> {
+    let ours = format!("unix://{}", socket_beside(router).display());
+    (std::env::var(HOST).ok()? == ours).then(|| {
+        let weft = match router == Path::new(routes::DEFAULT_SOCKET) {
+            true => "weft".to_owned(),
+            false => format!("weft --socket {}", quoted(&router.to_string_lossy())),
+        };
+        format!("this shell looks for Docker at weft's proxy, which has ended: `eval $({weft} env --restore)`")
+    })
+}
+
+/// The Docker socket for this process. If `weft env` pointed the shell at a proxy that is gone, uses the previous one.
+///
+/// # Errors
+/// Docker is on another host.
+pub(crate) fn way_to_docker(proxy: &Path) -> Result<PathBuf, DockerError> {
+    let [now, before] = [HOST, BEFORE].map(|name| std::env::var(name).ok());
+    way(proxy, now.as_deref(), before.as_deref())
+}
+
+fn way(proxy: &Path, now: Option<&str>, before: Option<&str>) -> Result<PathBuf, DockerError> {
+    let asked = socket(now)?;
+    if asked != proxy || std::os::unix::net::UnixStream::connect(proxy).is_ok() {
+        return Ok(asked);
+    }
+    // The proxy's Docker was on this host, wherever the shell pointed before.
+    Ok(socket(before).unwrap_or_else(|_| PathBuf::from(DOCKER_SOCKET)))
+}
+
+/// Quotes a word for a shell, if necessary.
+fn quoted(text: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/:._-@%+=".contains(c);
+    if !text.is_empty() && text.chars().all(plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+const HOST: &str = "DOCKER_HOST";
+const BEFORE: &str = "ORIG_DOCKER_HOST";
+pub(crate) const DOCKER_SOCKET: &str = "/var/run/docker.sock";
+/// How long the proxy of a router that was just started may take to listen.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(10);
+const NO_RUNTIME: &str = "dockerd does not know the runtime \"weft\" yet: containers get on the network a moment after they started; run `weft setup docker` once, and they are on it before";
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The bridge that Docker puts containers on.
+const DOCKER_BRIDGE: &str = "docker0";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PROXY: &str = "/run/weft/docker.sock";
+    const OURS: &str = "unix:///run/weft/docker.sock";
+
+    fn shell(current: Option<&str>, before: Option<&str>) -> String {
+        led_to(Path::new(PROXY), current, before.map(str::to_owned)).shell
+    }
+
+    #[test]
+    fn a_shell_is_led_to_the_proxy_and_what_was_before_is_kept() {
+        let lead = format!("export DOCKER_HOST={OURS}");
+        assert_eq!(shell(None, None), format!("{lead}\n"));
+        let other = "tcp://h:2375";
+        let kept = format!("{lead} ORIG_DOCKER_HOST={other}\n");
+        assert_eq!(shell(Some(other), None), kept);
+        assert_eq!(shell(Some(OURS), Some(other)), kept);
+        let odd = format!("{lead} ORIG_DOCKER_HOST='unix:///a b'\\''c'\n");
+        assert_eq!(shell(Some("unix:///a b'c"), None), odd);
+    }
+
+    #[test]
+    fn a_shell_gets_back_what_it_had() {
+        let back = |current, before: Option<&str>| {
+            let env = restored(Path::new(PROXY), current, before.map(str::to_owned));
+            env.map(|env| env.shell)
+        };
+        assert_eq!(
+            back(Some(OURS), None).unwrap(),
+            "unset DOCKER_HOST ORIG_DOCKER_HOST\n"
+        );
+        assert_eq!(
+            back(Some(OURS), Some("tcp://h:2375")).unwrap(),
+            "export DOCKER_HOST=tcp://h:2375; unset ORIG_DOCKER_HOST\n"
+        );
+        assert!(back(None, Some("x")).is_err() && back(Some("tcp://h"), None).is_err());
+    }
+    #[test]
+    fn docker_is_found_though_the_proxy_is_gone() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let proxy = dir.path().join("docker.sock");
+        let ours = format!("unix://{}", proxy.display());
+        let way = |now, before| way(&proxy, Some(now), before).unwrap();
+        let usual = Path::new(DOCKER_SOCKET);
+        assert_eq!(way(&ours, None), usual);
+        assert_eq!(way(&ours, Some("tcp://h:2375")), usual);
+        assert_eq!(way(&ours, Some("unix:///d.sock")), Path::new("/d.sock"));
+        assert_eq!(way("unix:///d.sock", None), Path::new("/d.sock"));
+        let _listening = std::os::unix::net::UnixListener::bind(&proxy).unwrap();
+        assert_eq!(way(&ours, None), proxy);
+    }
+}

@@ -1,0 +1,195 @@
+//! `weft gateway`: exits from the network.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, bail};
+use clap::{Args, Subcommand};
+use weft_api::Cidr;
+use weft_api::gateway::{Gateway, GatewayInfo};
+
+use crate::caller::{Caller, Done};
+use crate::commands::status::span;
+use crate::flag_parsers::Ifname;
+use crate::labels::{label, labels};
+use crate::output::{count, joined, table_with_trouble};
+use crate::values::address;
+
+/// Give containers one fixed source address outside the network, or routes to other subnets
+///
+/// One host carries a gateway; when it fails, the next one takes over within seconds.
+#[derive(Debug, Clone, Subcommand)]
+#[command(after_help = "\
+Examples:
+  weft gateway add out --address 192.0.2.7 --for egress=fixed   these containers leave by 192.0.2.7, from any host
+  weft gateway add office --to 10.9.0.0/16 --host host1,host2   all containers reach the office by way of host1, else host2
+  weft gateway list                                             who carries them, and what is wrong")]
+pub enum GatewayCommand {
+    /// Add a gateway, or replace the one of the same name
+    ///
+    /// Waits up to 6 seconds until a host carries it.
+    Add(AddGatewayArgs),
+    /// List all gateways: where they lead, which host carries them, how many containers use them
+    List,
+    /// Print all about a gateway as JSON
+    Show {
+        /// Its name
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Remove gateways; containers use their other routes again
+    Remove {
+        /// Their names
+        #[arg(value_name = "NAME", required = true)]
+        names: Vec<String>,
+    },
+}
+
+/// Arguments of `gateway add`.
+#[derive(Debug, Clone, Args)]
+pub struct AddGatewayArgs {
+    /// Name of the gateway
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    /// Subnet that it leads to; can be repeated [default: everywhere, by the family of its other addresses]
+    #[arg(long, value_name = "SUBNET", value_delimiter = ',')]
+    pub to: Vec<Cidr>,
+    /// Source address of connections; no host may have it [default: that of the host that carries the gateway]
+    #[arg(long, value_name = "IP", value_parser = address)]
+    pub address: Option<IpAddr>,
+    /// Interface that gets this address [default: the one that is in its subnet]
+    #[arg(long, value_name = "NAME", requires = "address")]
+    pub interface: Option<Ifname>,
+    /// Host that may carry it, the preferred one first; can be repeated [default: any host in the subnet of --address]
+    #[arg(long = "host", value_name = "HOST", value_delimiter = ',')]
+    pub hosts: Vec<String>,
+    /// Label of the containers that use it, or `all`; can be repeated, and a container needs all of them [default: all,
+    /// unless it leads everywhere]
+    #[arg(long = "for", value_name = "KEY=VALUE", value_parser = users)]
+    pub users: Vec<Users>,
+    /// Its address in the network, such as 10.32.0.9/12 [default: a free one]
+    #[arg(long, value_name = "CIDR")]
+    pub inner: Option<Cidr>,
+}
+
+/// Containers that use a gateway.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Users {
+    /// All containers.
+    All,
+    /// Those with this label.
+    Label(String, String),
+}
+
+fn users(text: &str) -> Result<Users, String> {
+    if text.eq_ignore_ascii_case("all") {
+        return Ok(Users::All);
+    }
+    let (key, value) = label(text)
+        .map_err(|_| format!("{text:?} is neither a label, such as role=web, nor `all`"))?;
+    Ok(Users::Label(key, value))
+}
+
+pub(super) async fn run(caller: &mut Caller, what: GatewayCommand) -> Done {
+    match what {
+        GatewayCommand::Add(args) => {
+            let added = caller.client.apply_gateway(&gateway(args)?).await?;
+            if added.containers.is_empty() {
+                let name = &added.gateway.name;
+                let note = format!("no container uses {name} at present");
+                caller.output.note(&note);
+            }
+            caller.show(&[added], |added| list(added))
+        }
+        GatewayCommand::List => {
+            let found = caller.client.gateways().await?;
+            caller.show(&found.gateways, |all| list(all))
+        }
+        GatewayCommand::Show { name } => {
+            let all = caller.client.gateways().await?.gateways;
+            let found = all.into_iter().find(|info| info.gateway.name == name);
+            let found = found.with_context(|| {
+                format!("there is no gateway {name}: `weft gateway list` lists the existing ones")
+            })?;
+            Ok(caller.output.json(&found)?)
+        }
+        GatewayCommand::Remove { names } => {
+            for name in names {
+                caller.client.remove_gateway(&name).await?;
+            }
+            Ok(())
+        }
+    }
+}
+
+fn gateway(mut args: AddGatewayArgs) -> anyhow::Result<Gateway> {
+    if args.to.is_empty() {
+        let given = args.address.or(args.inner.map(Cidr::addr));
+        let everywhere: IpAddr = match given.is_some_and(|addr| addr.is_ipv6()) {
+            true => Ipv6Addr::UNSPECIFIED.into(),
+            false => Ipv4Addr::UNSPECIFIED.into(),
+        };
+        args.to = vec![Cidr::of(everywhere, 0)];
+    }
+    let leads_everywhere = args.to.iter().any(|to| to.prefix() == 0);
+    if args.users.is_empty() && leads_everywhere {
+        bail!(
+            "say which containers leave by this gateway: --for KEY=VALUE for those with a label, or --for all"
+        );
+    }
+    let users = args.users.into_iter().filter_map(|users| match users {
+        Users::All => None,
+        Users::Label(key, value) => Some((key, value)),
+    });
+    Ok(Gateway {
+        name: args.name,
+        to: args.to,
+        hosts: args.hosts,
+        address: args.address,
+        interface: args.interface.map(|name| name.as_str().to_owned()),
+        labels: labels(users)?,
+        inner: args.inner,
+    })
+}
+
+fn list(gateways: &[GatewayInfo]) -> String {
+    table_with_trouble(gateways, row, |info| &info.trouble)
+}
+
+fn row(info: &GatewayInfo) -> Vec<String> {
+    let gateway = &info.gateway;
+    let to = joined(&gateway.to, ", ");
+    let under = gateway.address.map(|address| format!(" as {address}"));
+    let carrier = match &info.carrier {
+        Some(carrier) => {
+            let now = SystemTime::now().duration_since(UNIX_EPOCH);
+            let now = now.map_or(0, |now| now.as_secs());
+            let since = span(now.saturating_sub(carrier.since));
+            format!("carried by {} for {since}", carrier.nickname)
+        }
+        None => "carried by no host".to_owned(),
+    };
+    let users = count(info.containers.len(), "container");
+    let to = format!("to {to}{}", under.unwrap_or_default());
+    vec![gateway.name.clone(), to, carrier, users]
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_gateway_is_listed_with_what_is_wrong_below_it() {
+        let info = json!([{
+            "gateway": { "name": "out", "to": ["0.0.0.0/0"], "address": "192.0.2.7", "inner": "10.32.0.9/12" },
+            "since": 1, "carrier": null, "containers": ["10.32.0.1"], "trouble": ["no host carries it"],
+        }]);
+        let infos: Vec<GatewayInfo> = serde_json::from_value(info).unwrap();
+        assert_eq!(
+            list(&infos),
+            "out  to 0.0.0.0/0 as 192.0.2.7  carried by no host  1 container\n  no host carries it\n"
+        );
+    }
+}

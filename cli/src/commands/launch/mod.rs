@@ -1,0 +1,564 @@
+//! The arguments of `weft launch`, as typed.
+//!
+//! Checks that do not depend on the host run during parsing, so that an error names its flag. Combinations of values
+//! are interpreted by the router's `Config`.
+#![allow(
+    rustdoc::broken_intra_doc_links,
+    reason = "the texts are help for people, who read [:PORT] as optional"
+)]
+
+pub mod greeting;
+mod kubernetes;
+mod password;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::FalseyValueParser;
+use clap::{Args, ValueEnum};
+use weft_api::Cidr;
+use weft_api::types::Setting;
+use weft_wire::control::Suite;
+use weft_wire::{ParsePeerNameError, PeerName};
+
+use crate::flag_parsers;
+use crate::flag_parsers::{
+    Advertised, DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, DnsAddress, Ifname, IpallocInit, OrOff,
+    StatusAddress, socket,
+};
+use crate::values::{address, cipher, duration, number, seconds};
+use crate::weave::LaunchFlags;
+pub use kubernetes::KubernetesArgs;
+pub use password::Password;
+pub(crate) use password::read_password;
+
+/// The default port on which the kernel receives frames from peers over trusted subnets.
+pub const FASTDP_PORT: u16 = 6784;
+
+/// Start the router on this host
+///
+/// Returns when the router answers, and prints its peer name. Containers can be attached from then
+/// on, whether other peers are reached yet or not. A second router is refused with exit code 3.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Examples:
+  weft launch                                       the first host
+  weft launch host1 host2                           any other: one or two that are there are enough
+  weft launch --trusted-subnets 10.0.0.0/16 host1   at kernel speed between these hosts, in clear")]
+pub struct LaunchArgs {
+    /// Peers to connect to, as HOST[:PORT]; they are dialled until they answer, without a port at this router's own
+    #[arg(value_name = "PEER", value_delimiter = ',')]
+    pub peers: Vec<String>,
+    /// Stay in the foreground, log to standard error, tell the service manager when ready
+    #[arg(long, env = "WEFT_FOREGROUND", value_parser = FalseyValueParser::new())]
+    pub foreground: bool,
+    /// Connect again to the peers of the last run: those given to `launch` and `connect`; the default
+    #[arg(long, env = "WEFT_RESUME", value_parser = FalseyValueParser::new())]
+    pub resume: bool,
+    /// Forget the peers of earlier runs: connect only to those given here
+    #[arg(long, env = "WEFT_NO_RESUME", value_parser = FalseyValueParser::new())]
+    pub no_resume: bool,
+    /// What is logged
+    #[arg(
+        long,
+        env = "WEFT_LOG_LEVEL",
+        value_name = "LEVEL",
+        default_value = "info"
+    )]
+    pub log_level: LogLevel,
+    /// How log lines are written
+    #[arg(
+        long,
+        env = "WEFT_LOG_FORMAT",
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
+    pub log_format: LogFormat,
+
+    /// Who this peer is and who may join it.
+    #[command(flatten)]
+    pub identity: IdentityArgs,
+    /// Connections to other peers.
+    #[command(flatten)]
+    pub mesh: MeshArgs,
+    /// Addresses.
+    #[command(flatten)]
+    pub ipam: IpamArgs,
+    /// Names.
+    #[command(flatten)]
+    pub dns: DnsArgs,
+    /// What is used of this host.
+    #[command(flatten)]
+    pub host: HostArgs,
+    /// The Kubernetes cluster that this host is in.
+    #[command(flatten)]
+    pub kubernetes: KubernetesArgs,
+    /// Flags of Weave Net.
+    #[command(flatten, next_help_heading = None)]
+    pub weave: LaunchFlags,
+    /// All of these as they were given; whoever parses the command line fills it in.
+    #[arg(skip)]
+    pub settings: Vec<Setting>,
+}
+
+/// Who this peer is and who may join it.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Identity")]
+pub struct IdentityArgs {
+    /// This peer's lasting name, six hex groups; made from its key if not given
+    #[arg(long, env = "WEFT_NAME", value_name = "PEERNAME", value_parser = peer_name)]
+    pub name: Option<PeerName>,
+    /// This peer's name for people [default: the host name]
+    #[arg(long, env = "WEFT_NICKNAME", value_name = "NAME")]
+    pub nickname: Option<String>,
+    /// Name of the cluster; peers of another cluster are refused
+    #[arg(
+        long,
+        env = "WEFT_CLUSTER",
+        value_name = "NAME",
+        default_value = "weft"
+    )]
+    pub cluster: String,
+    /// The network's password, the same on all peers; `weft password` makes a good one
+    ///
+    /// Without one, traffic is sealed but anybody may join. On the command line it shows in this
+    /// shell's history and, until the router is up, in `ps`: use WEFT_PASSWORD or --password-file.
+    #[arg(
+        long,
+        env = "WEFT_PASSWORD",
+        hide_env_values = true,
+        value_name = "TEXT"
+    )]
+    pub password: Option<Password>,
+    /// Read the password from the first line of this file; wins over --password
+    #[arg(long, env = "WEFT_PASSWORD_FILE", value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+}
+
+/// Connections to other peers.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Connections")]
+pub struct MeshArgs {
+    /// Address to listen on [default: all]
+    #[arg(long, env = "WEFT_HOST", value_name = "ADDRESS", value_parser = address)]
+    pub host: Option<IpAddr>,
+    /// Port of control connections (TCP) and frames (UDP)
+    #[arg(long, env = "WEFT_PORT", value_name = "PORT", default_value_t = 6783,
+          value_parser = number::<u16>("port", &[], 1..=65_535))]
+    pub port: u16,
+    /// Address where others reach this peer, as IP[:PORT]; may be repeated
+    ///
+    /// For hosts whose own addresses are not what others see, such as behind a forwarded port. Others are
+    /// tried after it.
+    #[arg(
+        long,
+        env = "WEFT_ADVERTISE_ADDRESS",
+        value_name = "ADDRESS",
+        value_delimiter = ','
+    )]
+    pub advertise_address: Vec<Advertised>,
+    /// Connect only to the peers given, not to those they know
+    #[arg(long, env = "WEFT_NO_DISCOVERY", value_parser = FalseyValueParser::new())]
+    pub no_discovery: bool,
+    /// How many connections there may be; 0 = one with each peer, however many there are
+    ///
+    /// With more peers than this, each is connected with a few, chosen so that nobody is far away, and with
+    /// those that frames are sent to; the others are reached over these.
+    #[arg(long, env = "WEFT_CONN_LIMIT", value_name = "N", default_value_t = 100,
+          value_parser = number::<usize>("number of connections", &[], 0..=u64::MAX))]
+    pub conn_limit: usize,
+    /// Subnets between hosts where frames may go in clear, comma separated
+    #[arg(
+        long,
+        env = "WEFT_TRUSTED_SUBNETS",
+        value_name = "CIDR,...",
+        value_delimiter = ','
+    )]
+    pub trusted_subnets: Vec<Cidr>,
+    /// Do not exchange MAC addresses with other peers
+    ///
+    /// Frames for containers that have not spoken lately are flooded then, and so is every ARP request.
+    #[arg(long, env = "WEFT_NO_MAC_GOSSIP", value_parser = FalseyValueParser::new())]
+    pub no_mac_gossip: bool,
+    /// Answer no ARP requests and neighbour solicitations for containers of other hosts
+    #[arg(long, env = "WEFT_NO_ARP_ANSWERS", value_parser = FalseyValueParser::new())]
+    pub no_arp_answers: bool,
+    /// Deliver no TCP packets of more than 64 KiB to containers
+    ///
+    /// For containers that read their interface with a packet socket, or forward what they receive.
+    #[arg(long, env = "WEFT_NO_BIG_TCP", value_parser = FalseyValueParser::new())]
+    pub no_big_tcp: bool,
+    /// Always encrypt, on trusted subnets too
+    #[arg(long, env = "WEFT_NO_FASTDP", value_parser = FalseyValueParser::new())]
+    pub no_fastdp: bool,
+    /// Ciphers for the frames, the preferred one first: aegis-256x2, aegis-256, aes-256-gcm, chacha20-poly1305
+    ///
+    /// Unless given, all that this host seals fast, in the order of a measurement at the start. Two hosts take the one
+    /// that ranks highest with both.
+    #[arg(long, env = "WEFT_CIPHERS", value_name = "NAME,...", value_delimiter = ',', value_parser = cipher)]
+    pub ciphers: Vec<Suite>,
+    /// UDP port at which the kernel takes frames (VXLAN) from peers over trusted subnets
+    #[arg(long, env = "WEFT_FASTDP_PORT", value_name = "PORT", default_value_t = FASTDP_PORT,
+          value_parser = number::<u16>("port", &[], 1..=65_535))]
+    pub fastdp_port: u16,
+    /// MTU of the containers' interfaces in bytes, the same on all peers
+    #[arg(long, env = "WEFT_MTU", value_name = "BYTES", default_value_t = 1376,
+          value_parser = number::<u16>("number of bytes", &["b", "byte", "bytes"], 576..=65_000))]
+    pub mtu: u16,
+}
+
+/// Addresses.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Addresses")]
+pub struct IpamArgs {
+    /// Addresses to give out, the same on all peers; may be repeated: a container gets one of the first range of IPv4 and one of the first of IPv6; "" switches giving out off
+    #[arg(
+        long,
+        alias = "iprange",
+        env = "WEFT_IPALLOC_RANGE",
+        value_name = "CIDR",
+        value_delimiter = ',',
+        default_value = "10.32.0.0/12"
+    )]
+    pub ipalloc_range: Vec<OrOff<Cidr>>,
+    /// Subnet of addresses that are asked for without one, in the first range of its family [default: the whole range]
+    #[arg(long, env = "WEFT_IPALLOC_DEFAULT_SUBNET", value_name = "CIDR")]
+    pub ipalloc_default_subnet: Option<Cidr>,
+    /// Another system gives out addresses of the range too: give out only those that are asked for by name, or out of
+    /// a smaller subnet
+    #[arg(long, env = "WEFT_IPALLOC_SHARED", value_parser = FalseyValueParser::new())]
+    pub ipalloc_shared: bool,
+    /// How the range is first divided: consensus[=PEERS], seed=PEERNAME,... or observer
+    #[arg(
+        long,
+        env = "WEFT_IPALLOC_INIT",
+        value_name = "HOW",
+        default_value = "consensus"
+    )]
+    pub ipalloc_init: IpallocInit,
+}
+
+/// Names.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Names")]
+pub struct DnsArgs {
+    /// Answer no DNS queries and keep no names
+    #[arg(long, env = "WEFT_NO_DNS", value_parser = FalseyValueParser::new())]
+    pub no_dns: bool,
+    /// Domain the names are in
+    #[arg(
+        long,
+        env = "WEFT_DNS_DOMAIN",
+        value_name = "DOMAIN",
+        default_value = "weft.local."
+    )]
+    pub dns_domain: String,
+    /// Where the resolver listens, and containers reach it, as IP[:PORT]
+    #[arg(
+        long,
+        env = "WEFT_DNS_LISTEN_ADDRESS",
+        value_name = "ADDRESS",
+        default_value = "169.254.67.83:53"
+    )]
+    pub dns_listen_address: DnsAddress,
+    /// Further addresses of this host where the resolver answers, as IP[:PORT], comma separated
+    ///
+    /// For containers that were told to ask there, such as those of Weave Net, which ask at Docker's bridge.
+    #[arg(
+        long,
+        env = "WEFT_DNS_ALSO_LISTEN",
+        value_name = "ADDRESS,...",
+        value_delimiter = ','
+    )]
+    pub dns_also_listen: Vec<DnsAddress>,
+    /// How long others may keep the address of a name, in seconds
+    #[arg(long, env = "WEFT_DNS_TTL", value_name = "SECONDS", default_value_t = 1,
+          value_parser = seconds(86_400))]
+    pub dns_ttl: u32,
+    /// Where this host's own name servers are listed, which are asked for all other names
+    #[arg(
+        long,
+        env = "WEFT_RESOLV_CONF",
+        value_name = "FILE",
+        default_value = "/etc/resolv.conf"
+    )]
+    pub resolv_conf: PathBuf,
+    /// How long these servers have for an answer
+    #[arg(long, env = "WEFT_DNS_FALLBACK_TIMEOUT", value_name = "TIME", default_value = "5s",
+          value_parser = duration)]
+    pub dns_fallback_timeout: Duration,
+}
+
+/// What is used of this host.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "This host")]
+pub struct HostArgs {
+    /// Name of the bridge that containers are put on
+    #[arg(
+        long,
+        alias = "weave-bridge",
+        env = "WEFT_BRIDGE",
+        value_name = "NAME",
+        default_value = "weft"
+    )]
+    pub bridge: Ifname,
+    /// Name of the router's own port of that bridge
+    #[arg(
+        long,
+        env = "WEFT_TAP",
+        value_name = "NAME",
+        default_value = "weft-tap"
+    )]
+    pub tap: Ifname,
+    /// Name of the VXLAN interface used on trusted subnets
+    #[arg(
+        long,
+        env = "WEFT_VXLAN",
+        value_name = "NAME",
+        default_value = "weft-vx"
+    )]
+    pub vxlan: Ifname,
+    /// Threads that carry frames, in each direction [default: one for every four processors, at most 4]
+    ///
+    /// Outgoing frames are spread over them by flow, incoming ones by the host that they come from.
+    #[arg(long, env = "WEFT_THREADS", value_name = "N",
+          value_parser = number::<usize>("number of threads", &[], 1..=16))]
+    pub threads: Option<usize>,
+    /// Directory of what survives a restart
+    #[arg(long, env = "WEFT_STATE_DIR", value_name = "DIR", default_value = DEFAULT_STATE_DIR)]
+    pub state_dir: PathBuf,
+    /// Address of the status and metrics page; "" turns it off
+    #[arg(
+        long,
+        env = "WEFT_STATUS_ADDR",
+        value_name = "IP:PORT",
+        default_value = "127.0.0.1:6782"
+    )]
+    pub status_addr: OrOff<StatusAddress>,
+    /// Start no network plugin for Docker
+    ///
+    /// Where there is Docker, `weft plugin` is started, which makes Docker's network `weft` and goes on
+    /// when the router stops.
+    #[arg(long, env = "WEFT_NO_PLUGIN", value_parser = FalseyValueParser::new())]
+    pub no_plugin: bool,
+    /// The plugin's socket; the file's name is what Docker calls the driver
+    #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = socket())]
+    pub plugin_socket: PathBuf,
+    /// Docker's socket, where the router hears what becomes of containers; "" = it does not ask
+    ///
+    /// Where there is no Docker this does nothing.
+    #[arg(
+        long,
+        alias = "docker-api",
+        env = "WEFT_DOCKER_SOCKET",
+        value_name = "PATH",
+        default_value = "/var/run/docker.sock",
+        value_parser = docker_socket
+    )]
+    pub docker_socket: OrOff<PathBuf>,
+    /// Start no proxy for Docker's API; `weft env` needs it
+    #[arg(long, env = "WEFT_NO_PROXY", value_parser = FalseyValueParser::new())]
+    pub no_proxy: bool,
+}
+
+impl IdentityArgs {
+    /// The password as given, from the file if one is named; none if the network is open.
+    ///
+    /// # Errors
+    /// The file cannot be read, or holds no password.
+    pub fn password(&self) -> anyhow::Result<Option<Password>> {
+        match &self.password_file {
+            Some(path) => read_password(path).map(Some),
+            None => Ok(self.password.clone().filter(|p| !p.as_str().is_empty())),
+        }
+    }
+}
+
+/// How much is logged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum LogLevel {
+    /// Errors only
+    #[value(alias = "err")]
+    Error,
+    /// What somebody should look at
+    #[value(alias = "warn")]
+    Warning,
+    /// What changed: connections, routes, the ring
+    Info,
+    /// What is needed to find a fault
+    #[value(alias = "trace")]
+    Debug,
+}
+
+impl From<LogLevel> for weft_api::types::LogLevel {
+    fn from(level: LogLevel) -> Self {
+        match level {
+            LogLevel::Error => Self::Error,
+            LogLevel::Warning => Self::Warning,
+            LogLevel::Info => Self::Info,
+            LogLevel::Debug => Self::Debug,
+        }
+    }
+}
+
+impl LogLevel {
+    /// As typed.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+            Self::Info => "info",
+            Self::Debug => "debug",
+        }
+    }
+}
+
+/// How log lines are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum LogFormat {
+    /// For people
+    Text,
+    /// One JSON object a line, for programs that collect logs
+    Json,
+}
+
+/// Reads the path of Docker's socket, which may be written as in DOCKER_HOST.
+fn docker_socket(text: &str) -> Result<OrOff<PathBuf>, String> {
+    let elsewhere = |why| format!("{why}: containers of another host are its own router's");
+    let path = flag_parsers::socket_path(text.into()).map_err(elsewhere)?;
+    let Ok(socket) = path.to_string_lossy().parse();
+    Ok(socket)
+}
+
+/// Parses a peer name, which users often confuse with the host name.
+fn peer_name(text: &str) -> Result<PeerName, String> {
+    let other =
+        |why: ParsePeerNameError| format!("{why}; for a name that people read use --nickname");
+    flag_parsers::peer_name(text).map_err(other)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Launch {
+        #[command(flatten)]
+        args: LaunchArgs,
+    }
+
+    fn launch(args: &[&str]) -> Result<LaunchArgs, clap::Error> {
+        let args = ["launch"].iter().chain(args);
+        Launch::try_parse_from(args).map(|parsed| parsed.args)
+    }
+
+    #[test]
+    fn nothing_need_be_given() {
+        let args = launch(&[]).unwrap();
+        assert_eq!(args.mesh.port, 6783);
+        assert_eq!(
+            args.ipam.ipalloc_range,
+            [OrOff(Some("10.32.0.0/12".parse().unwrap()))]
+        );
+        assert_eq!(args.ipam.ipalloc_init, IpallocInit::Consensus(None));
+        assert_eq!(args.dns.dns_listen_address.0.port(), 53);
+        assert_eq!(args.host.bridge.as_str(), "weft");
+        assert_eq!(args.identity.password().unwrap(), None);
+    }
+
+    #[test]
+    fn what_is_typed_arrives() {
+        let args = launch(&[
+            "host1",
+            "host2:6800",
+            "--name",
+            "::1",
+            "--ipalloc-range",
+            "",
+            "--status-addr=",
+            "--ipalloc-init=seed=::1,::2",
+            "--trusted-subnets",
+            "192.168.0.0/16,fd00::/8",
+            "--dns-listen-address",
+            "10.0.0.1",
+            "--log-level=warn",
+            "--docker-api=unix:///run/docker.sock",
+            "--dns-ttl=30",
+            "--dns-fallback-timeout",
+            "2s",
+        ]);
+        let args = args.unwrap();
+        assert_eq!(args.peers, ["host1", "host2:6800"]);
+        assert_eq!(args.identity.name, Some("::1".parse().unwrap()));
+        assert_eq!(
+            (args.ipam.ipalloc_range, args.host.status_addr.0),
+            (vec![OrOff(None)], None)
+        );
+        let seeds = vec!["::1".parse().unwrap(), "::2".parse().unwrap()];
+        assert_eq!(args.ipam.ipalloc_init, IpallocInit::Seed(seeds));
+        assert_eq!(args.mesh.trusted_subnets.len(), 2);
+        assert_eq!(
+            args.dns.dns_listen_address.0,
+            "10.0.0.1:53".parse().unwrap()
+        );
+        assert_eq!(args.log_level, LogLevel::Warning);
+        let docker = OrOff(Some("/run/docker.sock".into()));
+        assert_eq!(args.host.docker_socket, docker);
+        let times = (args.dns.dns_ttl, args.dns.dns_fallback_timeout);
+        assert_eq!(times, (30, Duration::from_secs(2)));
+    }
+
+    #[test]
+    fn ranges_are_given_one_by_one_or_in_one_word() {
+        let ranges = ["10.32.0.0/12", "172.30.0.0/16"].map(|range| OrOff(range.parse().ok()));
+        let [first, second] = ["10.32.0.0/12", "172.30.0.0/16"];
+        for given in [
+            &["--ipalloc-range", first, "--ipalloc-range", second][..],
+            &["--ipalloc-range", "10.32.0.0/12,172.30.0.0/16"],
+        ] {
+            assert_eq!(launch(given).unwrap().ipam.ipalloc_range, ranges);
+        }
+    }
+
+    #[test]
+    fn mistakes_name_their_flag() {
+        for (args, flag) in [
+            (&["--port", "0"][..], "--port"),
+            (&["--mtu", "100"], "--mtu"),
+            (&["--ipalloc-range", "10.32.0.0"], "--ipalloc-range"),
+            (&["--ipalloc-init", "consensus=0"], "--ipalloc-init"),
+            (&["--ipalloc-init", "seed="], "--ipalloc-init"),
+            (&["--ipalloc-init", "quorum"], "--ipalloc-init"),
+            (&["--bridge", "a-name-too-long-for-linux"], "--bridge"),
+            (&["--dns-listen-address", "here"], "--dns-listen-address"),
+            (&["--name", "host1"], "--name"),
+            (&["--docker-socket", "tcp://host2:2375"], "--docker-socket"),
+        ] {
+            let error = launch(args).unwrap_err().to_string();
+            assert!(error.contains(flag), "{args:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_password_does_not_show_and_can_come_from_a_file() {
+        let args = launch(&["--password", "hunter2"]).unwrap();
+        assert!(!format!("{args:?}").contains("hunter2"));
+        let dir = tempfile::TempDir::new().unwrap();
+        let file = dir.path().join("password");
+        fs::write(&file, "s3cret\nmore\n").unwrap();
+        let path = file.to_str().unwrap();
+        let args = launch(&["--password", "hunter2", "--password-file", path]).unwrap();
+        let password = args.identity.password().unwrap().unwrap();
+        assert_eq!(password.as_str(), "s3cret");
+        fs::write(&file, "\n").unwrap();
+        let refused = || args.identity.password().unwrap_err().to_string();
+        assert!(refused().ends_with("is empty"), "{}", refused());
+        fs::remove_file(&file).unwrap();
+        assert!(refused().starts_with("cannot read"), "{}", refused());
+    }
+}

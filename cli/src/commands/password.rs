@@ -1,0 +1,167 @@
+//! `weft password`: makes passwords, and replaces the network's.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::anyhow;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::json;
+use weft_api::types::{AddPassword, PasswordInfo, RemovePassword};
+
+use crate::caller::{Caller, Done};
+use crate::commands::launch::read_password;
+use crate::output::lines;
+
+/// Print a fresh password of 128 bits, or replace the network's
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+To replace the password of a network that runs:
+  weft password add          on any host; note what it prints
+  weft password list         until all hosts know it
+  then put it where each host reads its password from, such as /etc/default/weft
+  weft password remove ID    the old one
+
+Examples:
+  weft password > /etc/weft/password   a new one, for --password-file on all hosts
+  weft password add                    a second password, while hosts switch to it")]
+pub struct PasswordArgs {
+    /// What to do with the network's passwords.
+    #[command(subcommand)]
+    what: Option<PasswordCommand>,
+}
+
+/// How the network's password is replaced.
+#[derive(Debug, Clone, Subcommand)]
+pub enum PasswordCommand {
+    /// Have another password let hosts in, and print it if it is a new one
+    ///
+    /// All hosts accept both from then on. Connections stay as they are.
+    Add {
+        /// Read it from the first line of this file [default: make one]
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
+    },
+    /// List the passwords that let hosts in, by their ids
+    List,
+    /// Have a password let nobody in any more
+    Remove {
+        /// What `weft password list` calls it
+        #[arg(value_name = "ID")]
+        id: String,
+        /// Leave hosts out that know no other password
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+fn generate(caller: &mut Caller) -> Done {
+    let password = fresh_password()?;
+    caller.show(&json!({ "password": password }), |_| lines([&password]))
+}
+
+pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
+    #[derive(Serialize)]
+    struct Added {
+        id: String,
+        /// Only if this command generated it.
+        password: Option<String>,
+    }
+    let Some(what) = args.what else {
+        return generate(caller);
+    };
+    match what {
+        PasswordCommand::Add { password_file } => {
+            let (password, made) = given_or(password_file.as_deref(), fresh_password)?;
+            let request = AddPassword { password };
+            let id = if made.is_some() {
+                caller.client.add_generated_password(&request).await?
+            } else {
+                caller.client.add_password(&request).await?
+            };
+            caller.output.note(&format!(
+                "all hosts accept password {id} as well; put it where each host reads its own from, then remove the old one: weft password list"
+            ));
+            let added = Added { id, password: made };
+            caller.show(&added, |added| lines(&added.password))
+        }
+        PasswordCommand::List => {
+            let passwords = caller.client.passwords().await?;
+            caller.show(&passwords, |all| {
+                let line = |password: &PasswordInfo| {
+                    let (id, known) = (&password.id, password.hosts);
+                    format!("{id} accepted by {known} of {} hosts\n", all.hosts)
+                };
+                all.passwords.iter().map(line).collect()
+            })
+        }
+        PasswordCommand::Remove { id, force } => {
+            let how = RemovePassword { force };
+            Ok(caller.client.remove_password(&id, how).await?)
+        }
+    }
+}
+
+/// The password from this file, or a new one. A new one is also returned as the second value, for printing.
+pub(crate) fn given_or(
+    file: Option<&Path>,
+    fresh: fn() -> anyhow::Result<String>,
+) -> anyhow::Result<(String, Option<String>)> {
+    match file {
+        Some(file) => Ok((read_password(file)?.as_str().to_owned(), None)),
+        None => {
+            let made = fresh()?;
+            Ok((made.clone(), Some(made)))
+        }
+    }
+}
+
+/// A password of 120 bits that [`is_of_revocation`] recognises.
+pub(crate) fn fresh_revocation_password() -> anyhow::Result<String> {
+    let mut password = fresh_password()?;
+    password.replace_range(..REVOCATION_MARK.len(), REVOCATION_MARK);
+    Ok(password)
+}
+
+/// Whether `weft revoke` has made this password. A host that does not know it has missed that revocation.
+pub fn is_of_revocation(password: &str) -> bool {
+    password.len() == LENGTH
+        && password.starts_with(REVOCATION_MARK)
+        && password.bytes().all(|byte| ALPHABET.contains(&byte))
+}
+
+fn fresh_password() -> anyhow::Result<String> {
+    let mut bits = [0; 16];
+    getrandom::fill(&mut bits)
+        .map_err(|error| anyhow!("the system provides no random numbers: {error}"))?;
+    Ok(spelled(u128::from_be_bytes(bits)))
+}
+
+/// 128 bits in 26 characters that are not mistaken for each other when read out.
+pub(crate) fn spelled(bits: u128) -> String {
+    let digit = |i: usize| {
+        let five_bits = (bits >> (5 * i)) & 31;
+        let index = usize::try_from(five_bits).unwrap_or_default();
+        ALPHABET.get(index).copied().map(char::from)
+    };
+    (0..LENGTH).rev().filter_map(digit).collect()
+}
+
+/// Digits and letters without i, l, o and u (Crockford's base 32, in lower case).
+const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
+/// The characters of a generated password.
+const LENGTH: usize = 26;
+/// How the password of a revocation begins; other generated ones begin with a digit.
+const REVOCATION_MARK: &str = "rv";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_password_of_a_revocation_is_taken_for_one() {
+        assert!(is_of_revocation(&fresh_revocation_password().unwrap()));
+        for other in [&spelled(u128::MAX), "rv", "rv is what my password is."] {
+            assert!(!is_of_revocation(other), "{other}");
+        }
+    }
+}

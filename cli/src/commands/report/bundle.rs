@@ -1,0 +1,151 @@
+//! `weft report --bundle`: one text file with everything needed to diagnose a fault remotely.
+//!
+//! weft's own data contains no passwords or keys. The host data covers interfaces, routes, firewall and logs; the
+//! environment and command lines of processes, which may hold secrets, are left out.
+
+use std::fmt::Write as _;
+use std::fs::OpenOptions;
+use std::io::{Read, Write as _};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::Context;
+use weft_api::Client;
+use weft_api::survey::Survey;
+
+use crate::caller::{Caller, Done};
+use crate::commands::check::Outcome;
+use crate::output::Paint;
+
+/// Writes the diagnostic bundle to a file that only its owner can read.
+pub(super) async fn run(caller: &mut Caller, file: &Path) -> Done {
+    let text = everything(&caller.client).await;
+    if file == Path::new("-") {
+        return Ok(caller.output.text(&text)?);
+    }
+    let written = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(file)
+        .and_then(|mut open| open.write_all(text.as_bytes()));
+    let file = file.display();
+    written.with_context(|| {
+        format!(
+            "{file} cannot be written; name a file that does not exist yet, in a folder that does"
+        )
+    })?;
+    let note = format!("{file} is written: read it through before you send it");
+    caller.output.note(&note);
+    Ok(())
+}
+
+/// The commands that are run on the host.
+const COMMANDS: &[&str] = &[
+    "uname -a",
+    "cat /etc/os-release",
+    "uptime",
+    "df -h /var/lib",
+    "ip -details -statistics link",
+    "ip address",
+    "ip rule",
+    "ip route show table all",
+    "ip neighbour",
+    "bridge fdb",
+    "sysctl net.ipv4.ip_forward net.ipv6.conf.all.forwarding net.ipv4.conf.all.rp_filter",
+    "nft list ruleset",
+    "iptables-save",
+    "docker version",
+    "docker network ls",
+    "docker ps --all --no-trunc --format '{{.ID}} {{.Names}} {{.Image}} {{.Status}} {{.Networks}}'",
+    "journalctl --no-pager --lines 2000 --unit weft",
+    "journalctl --no-pager --lines 300 --unit docker",
+    "tail -n 2000 /var/lib/weft/weft.log",
+    "dmesg --level err,warn",
+];
+/// How long one of them may take.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// How many bytes of a command's output are kept, counted from the end.
+const MAX_PRINTED: usize = 1 << 20;
+
+/// The whole bundle. A section that is unavailable shows the reason instead.
+async fn everything(client: &Client) -> String {
+    let mut text = String::new();
+    let mut add = |title: &str, body: &str| {
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "==== {title}\n{}\n", body.trim_end());
+    };
+    add("weft", env!("CARGO_PKG_VERSION"));
+    let survey = client.survey().await;
+    let check = |survey: &Survey| Outcome::new(survey.clone()).text(Paint::Plain);
+    add("weft check", &said(survey.as_ref().map(check)));
+    add("weft report", &said(client.status().await.map(json)));
+    add("what each host says", &said(survey.map(json)));
+    add("metrics", &said(client.metrics().await));
+    for command in COMMANDS {
+        add(command, &output(command));
+    }
+    text
+}
+
+fn json(value: impl serde::Serialize) -> String {
+    said(serde_json::to_string_pretty(&value))
+}
+
+fn said<E: std::fmt::Display>(result: Result<String, E>) -> String {
+    result.unwrap_or_else(|error| format!("unavailable: {error}"))
+}
+
+/// A command's standard output and error. Blocks the whole program while it runs.
+fn output(command: &str) -> String {
+    let started = Command::new("sh")
+        .args([
+            "-c",
+            &format!("PATH=$PATH:/usr/sbin:/sbin; exec {command} 2>&1"),
+        ])
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .spawn();
+    let mut child = match started {
+        Ok(child) => child,
+        Err(error) => return format!("unavailable: {error}"),
+    };
+    let (send, printed) = mpsc::channel();
+    let stdout = child.stdout.take();
+    thread::spawn(move || {
+        let mut text = Vec::new();
+        let read = stdout.map(|mut stdout| stdout.read_to_end(&mut text));
+        // What was read before an error is worth having.
+        drop(read);
+        send.send(text)
+    });
+    let printed = printed.recv_timeout(TIMEOUT);
+    // This fails if the process has already exited.
+    let _ = child.kill();
+    let _ = child.wait();
+    let Ok(printed) = printed else {
+        return format!("no answer within {} s", TIMEOUT.as_secs());
+    };
+    let begin = printed.len().saturating_sub(MAX_PRINTED);
+    String::from_utf8_lossy(printed.get(begin..).unwrap_or_default()).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_router_there_is_still_what_the_host_says() {
+        let runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = { runtime }.enable_all().build().unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let client = Client::new(folder.path().join("weft.sock"));
+        let text = runtime.block_on(everything(&client));
+        assert!(text.contains("==== weft report\nunavailable: "), "{text}");
+        assert!(text.contains("==== uname -a\nLinux "), "{text}");
+    }
+}

@@ -1,0 +1,80 @@
+//! The Docker part of a reset: the networks that use weft's driver, and the plugin that serves them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::time::timeout;
+use weft_engines::docker::driver::{is_our_driver, remove_docker_network};
+use weft_engines::docker::proxy::own_socket;
+use weft_engines::docker::{Docker, DockerError};
+
+use crate::weave;
+
+/// Removes Docker's network `weft`, which needs the plugin, and then stops the plugin by deleting its socket. `docker`
+/// is Docker's own socket.
+pub(super) async fn end_plugin(
+    socket: &Path,
+    bridge: &str,
+    docker: Result<PathBuf, DockerError>,
+) -> anyhow::Result<Vec<String>> {
+    if fs::symlink_metadata(socket).is_err() {
+        // The socket was deleted, but our record of it remains.
+        let _ = own_socket::remove(socket);
+        return Ok(Vec::new());
+    }
+    if !own_socket::is_own(socket) {
+        let socket = socket.display();
+        return Ok(vec![format!(
+            "{socket} stays: it is not the socket of weft's plugin"
+        )]);
+    }
+    let weave = weave::is_heir(bridge);
+    let network = weave::docker_network(weave);
+    let mut notes = Vec::new();
+    match docker {
+        Ok(docker) => {
+            notes.extend(containers_left(&docker).await);
+            let removed = remove_docker_network(network, &docker).await;
+            notes.extend(removed.err().map(|error| kept(network, &error.to_string())));
+        }
+        Err(error) => notes.push(kept(network, &error.to_string())),
+    }
+    for driver in weave::drivers(weave) {
+        let link = socket.with_file_name(format!("{driver}.sock"));
+        if fs::read_link(&link).is_ok_and(|to| Some(to.as_os_str()) == socket.file_name()) {
+            let _ = fs::remove_file(link);
+        }
+    }
+    own_socket::remove(socket)?;
+    Ok(notes)
+}
+
+fn kept(network: &str, why: &str) -> String {
+    format!(
+        "Docker keeps its network {network}: {why}; remove it with `docker network rm {network}` after the next `weft launch`"
+    )
+}
+
+/// Advice on containers that are still on Docker networks of weft's driver. If Docker does not answer, the reason why
+/// the network remains is reported.
+async fn containers_left(docker: &Path) -> Option<String> {
+    let look = async {
+        let docker = Docker::open_at(docker).await?;
+        docker.containers_on(is_our_driver).await
+    };
+    let found = timeout(LIST_TIMEOUT, look).await.ok()?.ok()?;
+    let listed = found
+        .iter()
+        .map(|(network, names)| format!("{} ({network})", names.join(", ")));
+    let listed: Vec<_> = listed.collect();
+    (!listed.is_empty()).then(|| {
+        format!(
+            "these containers are on Docker networks of weft's: they have lost that interface, and start again only after the next `weft launch`: {}. To have one start without weft: `docker stop CONTAINER`, then `docker network disconnect NETWORK CONTAINER`",
+            listed.join("; ")
+        )
+    })
+}
+
+/// How long Docker may take to list its networks and containers.
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,524 @@
+//! `weft reset`: removes everything that weft stores or created on this host.
+//!
+//! The order ensures that nothing is lost: address space is handed over while the router still runs, and its state is
+//! deleted last, once it is unused and the links are gone.
+
+mod docker;
+mod foreign_state;
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, bail};
+use clap::Args;
+use weft_api::{CallError, Client};
+use weft_engines::attach::HOST_PREFIX;
+use weft_engines::docker::proxy::{Daemon, own_socket, place, socket_beside};
+use weft_engines::docker::runtime::late;
+use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
+use weft_linux::bridge::note_of;
+use weft_linux::busy_resources::retry_while_busy;
+use weft_linux::files::try_lock;
+use weft_linux::resolver_address::remove_dns_address;
+use weft_linux::vxlan::guard;
+use weft_linux::{Netlink, bridge_link, container_rules, forward, masquerade, ownership, ruleset};
+
+use crate::caller::{Caller, Done};
+use crate::commands::env::{DOCKER_SOCKET, way_back, way_to_docker};
+use crate::commands::setup::docker::still_used;
+use crate::commands::stop::wait_until_stopped;
+use crate::flag_parsers::{
+    DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, Ifname, runtime_copy_beside, socket,
+};
+use docker::end_plugin;
+
+/// Remove all that weft keeps and made on this host
+///
+/// Hands this peer's addresses to another peer, stops the router, and deletes its state, its key
+/// included, and the bridge. Containers lose the network; the host is a new peer afterwards.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Example:
+  weft reset   when the host leaves the network for good")]
+pub struct ResetArgs {
+    /// Reset even if the router is not running
+    ///
+    /// Its addresses are not handed over then: run `weft rmpeer` with its name on another peer.
+    #[arg(long)]
+    pub force: bool,
+    /// Give this host an identity of its own, because its state is a copy of another host's
+    ///
+    /// Nothing is handed over, for key and addresses are the other host's. The state is kept beside where
+    /// it was, as cloned-SECONDS.json.
+    #[arg(long)]
+    pub identity: bool,
+    /// Directory of what survives a restart, as given to `weft launch`
+    #[arg(long, env = "WEFT_STATE_DIR", value_name = "DIR", default_value = DEFAULT_STATE_DIR)]
+    pub state_dir: PathBuf,
+    /// Name of the bridge, as given to `weft launch`
+    #[arg(long, env = "WEFT_BRIDGE", value_name = "NAME", default_value = "weft")]
+    pub bridge: Ifname,
+    /// Name of the router's port of that bridge, as given to `weft launch`
+    #[arg(
+        long,
+        env = "WEFT_TAP",
+        value_name = "NAME",
+        default_value = "weft-tap"
+    )]
+    pub tap: Ifname,
+    /// Name of the VXLAN interface used on trusted subnets
+    #[arg(
+        long,
+        env = "WEFT_VXLAN",
+        value_name = "NAME",
+        default_value = "weft-vx"
+    )]
+    pub vxlan: Ifname,
+    /// Socket of Docker's network plugin, as given to `weft launch`
+    #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = socket())]
+    pub plugin_socket: PathBuf,
+}
+
+pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> Done {
+    let notes = reset(&caller.client, args).await?;
+    caller.explain(&notes);
+    Ok(())
+}
+
+/// Resets the host; returns notes for the user.
+pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<Vec<String>> {
+    let mut notes = end_router(client, args).await?;
+    late::forget_all(client.socket());
+    notes.extend(forget_joined(client.socket()).await?);
+    // Remove the socket that a killed router left behind. This fails if the file is not ours.
+    let _ = own_socket::remove(client.socket());
+    let lock = lock(&args.state_dir).await?;
+    let proxy = socket_beside(client.socket());
+    let docker = way_to_docker(&proxy);
+    notes.extend(end_plugin(&args.plugin_socket, args.bridge.as_str(), docker).await?);
+    // The proxy outlives the router. Our own Docker calls may have used it up to this point.
+    place::clear(&proxy);
+    notes.extend(way_back(client.socket()));
+    notes.extend(remove_links(args).await?);
+    if foreign_state::is_foreign(&args.state_dir.join(STATE_FILE)) {
+        let dir = args.state_dir.display();
+        notes.push(format!(
+            "{dir} stays as it is: the {STATE_FILE} in it is another program's"
+        ));
+    } else {
+        if args.identity {
+            notes.extend(set_aside(&args.state_dir)?);
+        }
+        remove_state(&args.state_dir)?;
+    }
+    // It tells of containers that are off the network now, and nothing reads it without them.
+    let _ = fs::remove_file(runtime_copy_beside(client.socket()));
+    drop(lock);
+    let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
+    let users = users_of_runtime(Path::new(DAEMON_JSON), &daemon).await;
+    notes.extend(still_used(&users));
+    Ok(notes)
+}
+
+/// Hands the address space over, unless it is another host's, and stops the router.
+pub(crate) async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Result<Vec<String>> {
+    if args.identity {
+        return match client.stop().await {
+            Ok(()) => wait_until_stopped(client).await.map(|()| Vec::new()),
+            Err(CallError::NotRunning { .. }) => Ok(Vec::new()),
+            Err(error) => Err(error.into()),
+        };
+    }
+    let links = client
+        .status()
+        .await
+        .map(|report| report.router.connections);
+    let is_alone = !links.is_ok_and(|links| links.iter().any(|link| link.peer.is_some()));
+    let note = match client.reset_prepare().await {
+        Ok(handed) => match handed.heir {
+            Some(owner) => format!("this peer's addresses belong to {owner} from here on"),
+            None if is_alone => "no peer was there to take this peer's addresses".to_owned(),
+            None => "this peer had no addresses that others could take".to_owned(),
+        },
+        Err(CallError::NotRunning { .. }) => {
+            let state = args.state_dir.join(STATE_FILE);
+            if state.exists() && !foreign_state::is_foreign(&state) && !args.force {
+                bail!(
+                    "weft is not running, so this peer's addresses ({}) cannot be handed to another: run `weft launch` first, or `weft reset --force` and then `weft rmpeer` on another peer",
+                    args.state_dir.display()
+                );
+            }
+            return Ok(Vec::new());
+        }
+        Err(error @ CallError::Refused { .. }) if args.force => {
+            format!("this peer's addresses were not handed over: {error}")
+        }
+        Err(error) => return Err(error.into()),
+    };
+    client.stop().await?;
+    wait_until_stopped(client).await?;
+    Ok(vec![note])
+}
+
+/// Locks the state directory as a router would, so that none uses it meanwhile; none if it does not exist. Waits for a
+/// router that is exiting.
+async fn lock(state_dir: &Path) -> anyhow::Result<Option<File>> {
+    let path = state_dir.join(LOCK_FILE);
+    let lock = match File::options().write(true).open(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        opened => opened.with_context(|| format!("cannot open {}", path.display()))?,
+    };
+    let is_held = |error: &io::Error| error.kind() == ErrorKind::WouldBlock;
+    let take = || match try_lock(&lock)? {
+        true => Ok(()),
+        false => Err(ErrorKind::WouldBlock.into()),
+    };
+    match retry_while_busy(is_held, take).await {
+        Ok(()) => Ok(Some(lock)),
+        Err(error) if is_held(&error) => bail!(
+            "a router still uses {}, on another socket: stop it first",
+            state_dir.display()
+        ),
+        Err(error) => Err(error).with_context(|| format!("cannot lock {}", path.display())),
+    }
+}
+
+/// Keeps the next router from rejoining the bridges that were joined to ours. Other programs may use the list's file
+/// name too, so it is recognized by its content, or by being in weft's own directory.
+async fn forget_joined(socket: &Path) -> anyhow::Result<Option<String>> {
+    let list = bridge_link::list_beside(socket);
+    let Ok(text) = fs::read_to_string(&list) else {
+        // A link to a list that was never written, or is gone.
+        if fs::read_link(&list).is_ok_and(|to| to.ends_with(bridge_link::LIST)) {
+            delete(&list)?;
+        }
+        return Ok(None);
+    };
+    let folder = list.parent().and_then(Path::file_name).unwrap_or_default();
+    let links = Netlink::new()?.list_links("").await?;
+    let is_link = |line: &str| links.iter().any(|link| link == line);
+    if !folder.to_string_lossy().starts_with("weft") && !text.lines().all(is_link) {
+        let list = list.display();
+        return Ok(Some(format!("{list} stays: it lists no bridges")));
+    }
+    delete(&list)?;
+    Ok(None)
+}
+
+/// Deletes the bridge, its TAP, the VXLAN and its guard, the host's ends of container interfaces (and so the
+/// containers' ends), and the rules for the resolver, for an exposed host and in the host's packet filter. Reports the
+/// links that are kept because weft did not create them.
+async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
+    let links = Netlink::new()?;
+    let ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
+    container_rules::remove(&links, &ends, weft_desired::service::TABLE).await;
+    for prefix in [HOST_PREFIX, bridge_link::NEAR] {
+        for link in links.list_links(prefix).await? {
+            links.del_link(&link).await?;
+        }
+    }
+    let bridge = args.bridge.as_str();
+    for link in &links.list_noted(&note_of(bridge)).await? {
+        links.del_link(link).await?;
+    }
+    let mut stay = Vec::new();
+    // Close the VXLAN's port before removing its guard. The first release's bridge is recognized by its TAP.
+    for link in [args.vxlan.as_str(), bridge, args.tap.as_str()] {
+        if !ownership::remove(&links, link).await? {
+            stay.push(format!(
+                "the link {link} stays: weft did not make it; `ip link delete {link}` removes it"
+            ));
+        }
+    }
+    guard::remove().await?;
+    // The rules are identified by their table; the address was removed with the bridge.
+    remove_dns_address(&links, bridge, Ipv4Addr::UNSPECIFIED).await?;
+    forward::remove(bridge).await;
+    // The router may have exited before it removed the rules of a network that it had left.
+    for other in forward::bridges().await {
+        if !links.exists(&other).await? {
+            forward::remove(&other).await;
+        }
+    }
+    masquerade::remove().await?;
+    for (table, look) in [
+        (
+            weft_desired::policy::TABLE,
+            weft_desired::policy::LIST_COMMAND,
+        ),
+        (
+            weft_desired::gateway::TABLE,
+            weft_desired::gateway::LIST_COMMAND,
+        ),
+        (
+            weft_desired::service::TABLE,
+            weft_desired::service::LIST_COMMAND,
+        ),
+    ] {
+        if ruleset::exists((table, look)).await {
+            let removed = ruleset::remove(table).await;
+            removed.with_context(|| format!("the nftables table {table} is still there"))?;
+        }
+    }
+    Ok(stay)
+}
+
+/// Moves aside a state file that is a copy of another host's; reports where it is kept.
+fn set_aside(state_dir: &Path) -> anyhow::Result<Option<String>> {
+    let seconds = SystemTime::now().duration_since(UNIX_EPOCH);
+    let name = format!("cloned-{}.json", seconds.map_or(0, |s| s.as_secs()));
+    let to = state_dir.join(name);
+    let kept = to.display();
+    match fs::rename(state_dir.join(STATE_FILE), &to) {
+        Ok(()) => Ok(Some(format!("the other host's state is kept as {kept}"))),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("cannot set aside the state as {kept}")),
+    }
+}
+
+/// Deletes our files, and the directory if nothing else is in it.
+fn remove_state(state_dir: &Path) -> anyhow::Result<()> {
+    let not_listed = || format!("cannot list {}", state_dir.display());
+    let entries = match fs::read_dir(state_dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        entries => entries.with_context(not_listed)?,
+    };
+    for entry in entries {
+        let entry = entry.with_context(not_listed)?;
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        let ours = FILES.contains(&&*name);
+        if ours || PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+            delete(&entry.path())?;
+        }
+    }
+    // Files that are not ours, or a mount point: the directory stays.
+    let in_use = [ErrorKind::DirectoryNotEmpty, ErrorKind::ResourceBusy];
+    match fs::remove_dir(state_dir) {
+        Err(error) if in_use.contains(&error.kind()) => Ok(()),
+        removed => removed.with_context(|| format!("cannot delete {}", state_dir.display())),
+    }
+}
+
+fn delete(file: &Path) -> anyhow::Result<()> {
+    fs::remove_file(file).with_context(|| format!("cannot delete {}", file.display()))
+}
+
+/// The router's one file of state. These names are given by the root package, in `state/store.rs`, `kubernetes/cache.rs`,
+/// `node/last_neighbours.rs` and `launch.rs`.
+const STATE_FILE: &str = "state.json";
+/// What a router holds locked while it runs.
+const LOCK_FILE: &str = "lock";
+/// All of a router's files, including its Kubernetes cache, its neighbours' last addresses, the joined bridges, how it
+/// was launched, and its history.
+const FILES: [&str; 7] = [
+    STATE_FILE,
+    LOCK_FILE,
+    "kubernetes.json",
+    "neighbours.json",
+    bridge_link::LIST,
+    "launched.json",
+    "history.json",
+];
+/// Name prefixes of the other files: leftovers of a router killed while writing, backups of an edited state, and the
+/// current and previous log of a background router.
+const PREFIXES: [&str; 3] = [".state", "before-edit-", "weft.log"];
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+    use std::time::Duration;
+
+    use weft_linux::bridge::enslave_tap;
+    use weft_linux::netns::{NetNs, run_in};
+    use weft_linux::tap::Tap;
+
+    use super::*;
+
+    fn files(dir: &Path, names: &[&str]) {
+        for name in names {
+            fs::write(dir.join(name), "").unwrap();
+        }
+    }
+
+    #[test]
+    fn our_files_go_and_others_stay() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let ours = dir.path().join("ours");
+        fs::create_dir(&ours).unwrap();
+        files(
+            &ours,
+            &[
+                "state.json",
+                "kubernetes.json",
+                "neighbours.json",
+                "lock",
+                ".state.new",
+                ".state-kubernetes",
+                "before-edit-1800000000.json",
+                "weft.log",
+                "weft.log.1",
+            ],
+        );
+        remove_state(&ours).unwrap();
+        assert!(!ours.exists());
+        remove_state(&ours).unwrap();
+
+        let mixed = dir.path().join("mixed");
+        fs::create_dir(&mixed).unwrap();
+        files(&mixed, &["state.json", "notes.txt"]);
+        remove_state(&mixed).unwrap();
+        assert!(mixed.join("notes.txt").exists());
+        assert!(!mixed.join("state.json").exists());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn state_that_a_router_uses_is_left_alone_until_it_has_exited() {
+        let dir = tempfile::TempDir::new().unwrap();
+        assert!(lock(dir.path()).await.unwrap().is_none());
+        files(dir.path(), &["lock"]);
+        let held = lock(dir.path()).await.unwrap();
+        assert!(held.is_some());
+        let error = lock(dir.path()).await.unwrap_err().to_string();
+        assert!(error.contains("stop it first"), "{error}");
+        tokio::spawn(async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            drop(held);
+        });
+        assert!(lock(dir.path()).await.unwrap().is_some());
+    }
+
+    #[test]
+    fn every_link_of_ours_goes_and_others_stay() {
+        if !weft_linux::has_net_admin() {
+            assert!(
+                std::env::var_os("CI").is_none(),
+                "CI runs this test as root"
+            );
+            eprintln!("skipped: needs CAP_NET_ADMIN");
+            return;
+        }
+        let args = ResetArgs {
+            force: false,
+            identity: false,
+            state_dir: PathBuf::new(),
+            bridge: "weft".parse().unwrap(),
+            tap: "weft-tap".parse().unwrap(),
+            vxlan: "weft-vx".parse().unwrap(),
+            plugin_socket: PathBuf::new(),
+        };
+        let test = async {
+            let links = Netlink::new().unwrap();
+            for bridge in ["weft", "docker0"] {
+                links.add_bridge(bridge).await.unwrap();
+            }
+            links.add_veth("weftpl012345678", "ethwe").await.unwrap();
+            // As the first release left them.
+            drop(Tap::attach("weft-tap").unwrap());
+            enslave_tap(&links, "weft-tap", "weft").await.unwrap();
+            let dns = Ipv4Addr::new(169, 254, 67, 83);
+            let pool = (Ipv4Addr::new(10, 32, 0, 0).into(), 12);
+            links.set_up("weft").await.unwrap();
+            weft_linux::resolver_address::dns_address(&links, &["weft"], dns, &[pool])
+                .await
+                .unwrap();
+            assert!(remove_links(&args).await.unwrap().is_empty());
+            assert_eq!(links.list_links("").await.unwrap(), ["docker0", "lo"]);
+            assert!(remove_links(&args).await.unwrap().is_empty());
+            // Somebody's own bridge, called as ours would be.
+            links.rename("docker0", "weft").await.unwrap();
+            let notes = remove_links(&args).await.unwrap();
+            assert!(notes[0].contains("weft stays"), "{notes:?}");
+            assert_eq!(links.list_links("").await.unwrap(), ["lo", "weft"]);
+        };
+        let run = || {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build();
+            runtime.unwrap().block_on(test);
+        };
+        run_in(&NetNs::create().unwrap(), run).unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_a_list_of_bridges_goes() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let (socket, list) = (dir.path().join("weft.sock"), dir.path().join("joined"));
+        assert_eq!(forget_joined(&socket).await.unwrap(), None);
+        fs::write(&list, "alice 2024\nbob 2025\n").unwrap();
+        let note = forget_joined(&socket).await.unwrap().unwrap();
+        assert!(note.contains("joined stays"), "{note}");
+        assert!(list.exists());
+        fs::write(&list, "lo\n").unwrap();
+        assert_eq!(forget_joined(&socket).await.unwrap(), None);
+        assert!(!list.exists());
+        std::os::unix::fs::symlink("/nonexistent/joined", &list).unwrap();
+        assert_eq!(forget_joined(&socket).await.unwrap(), None);
+        assert!(!list.is_symlink());
+    }
+
+    #[tokio::test]
+    async fn a_socket_that_nobody_serves_goes() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let socket = dir.path().join("weft.sock");
+        let end = async || {
+            let docker = dir.path().join("docker.sock");
+            end_plugin(&socket, "weft", Ok(docker)).await.unwrap()
+        };
+        assert!(end().await.is_empty());
+        drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
+        end().await;
+        assert!(!socket.exists());
+        files(dir.path(), &["weft.sock"]);
+        let notes = end().await;
+        assert!(notes[0].contains("stays"), "{notes:?}");
+        assert!(socket.exists());
+    }
+
+    #[tokio::test]
+    async fn without_a_router_only_force_gives_addresses_up() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let client = Client::new(dir.path().join("weft.sock"));
+        let mut args = ResetArgs {
+            force: false,
+            identity: false,
+            state_dir: dir.path().to_owned(),
+            bridge: "weft".parse().unwrap(),
+            tap: "weft-tap".parse().unwrap(),
+            vxlan: "weft-vx".parse().unwrap(),
+            plugin_socket: PathBuf::new(),
+        };
+        assert!(end_router(&client, &args).await.unwrap().is_empty());
+        files(dir.path(), &["state.json"]);
+        let error = end_router(&client, &args).await.unwrap_err();
+        assert!(error.to_string().contains("weft reset --force"), "{error}");
+        args.force = true;
+        assert!(end_router(&client, &args).await.unwrap().is_empty());
+    }
+    #[tokio::test]
+    async fn for_an_identity_of_its_own_a_host_hands_nothing_over_and_keeps_the_others_state() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let client = Client::new(dir.path().join("weft.sock"));
+        let args = ResetArgs {
+            force: false,
+            identity: true,
+            state_dir: dir.path().to_owned(),
+            bridge: "weft".parse().unwrap(),
+            tap: "weft-tap".parse().unwrap(),
+            vxlan: "weft-vx".parse().unwrap(),
+            plugin_socket: PathBuf::new(),
+        };
+        assert_eq!(set_aside(dir.path()).unwrap(), None);
+        files(dir.path(), &["state.json"]);
+        assert!(end_router(&client, &args).await.unwrap().is_empty());
+        let kept = set_aside(dir.path()).unwrap().unwrap();
+        remove_state(dir.path()).unwrap();
+        let left = fs::read_dir(dir.path()).unwrap();
+        let left: Vec<_> = left.map(|entry| entry.unwrap().path()).collect();
+        assert_eq!(left.len(), 1, "{left:?}");
+        assert!(kept.contains(&left[0].display().to_string()), "{kept}");
+    }
+}

@@ -1,0 +1,195 @@
+//! `weft revoke`: bans hosts permanently.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use clap::Args;
+use serde::Serialize;
+use serde_json::json;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::{Instant, sleep};
+use weft_api::types::{Revoke, Revoked, TakenOver};
+use weft_api::{CallError, Client};
+
+use crate::caller::{Caller, Done};
+use crate::commands::password::{fresh_revocation_password, given_or, is_of_revocation};
+use crate::output::lines;
+
+/// Shut hosts out for good, though they know the password
+///
+/// All other hosts within reach get a new password at once, and keep their connections; it is printed. The hosts that
+/// are shut out cannot come back without it, under whatever name, and their addresses are taken over. Hosts that are
+/// away meanwhile must be launched with the new password.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Example:
+  weft revoke host3   host3 was broken into; the others get the password that is printed")]
+pub struct RevokeArgs {
+    /// Names or nicknames of hosts; see `weft status peers`
+    #[arg(value_name = "HOST", required = true)]
+    pub hosts: Vec<String>,
+    /// Read the new password from the first line of this file [default: make one]
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+    /// Also shut out hosts that cannot be given the new password
+    #[arg(long)]
+    pub force: bool,
+}
+
+pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> Done {
+    let file = args.password_file.as_deref();
+    let (password, made) = given_or(file, fresh_revocation_password)?;
+    if made.is_none() && is_of_revocation(&password) {
+        bail!(
+            "this password is from an earlier revocation, and could reach the host that it shut out: leave --password-file out, or launch this host with it to bring it back"
+        );
+    }
+    let request = Revoke {
+        hosts: args.hosts,
+        password,
+        force: args.force,
+    };
+    let mut interrupts = Interrupts::catch()?;
+    let revoked = match interrupts.during(caller.client.revoke(&request)).await {
+        Some(Ok(revoked)) => revoked,
+        Some(Err(error)) if has_changed_nothing(&error) => return Err(error.into()),
+        unknown => {
+            caller.show(&json!({ "password": made }), |_| lines(&made))?;
+            let why = unknown.and_then(Result::err);
+            let why = why.map_or_else(|| anyhow!("interrupted"), anyhow::Error::from);
+            return Err(why.context(
+                "the hosts may have the new password all the same, so keep it: `weft password list` shows whether theirs has changed",
+            ));
+        }
+    };
+    // The hosts have it already, and this process may be killed while it waits.
+    let is_json = caller.output.is_json();
+    let printed = (!is_json).then(|| caller.output.text(&lines(&made)));
+    let mut outcome = Outcome {
+        id: revoked.id.clone(),
+        password: made,
+        hosts: 0,
+        addresses: 0,
+    };
+    let finishing = finish_revocation(caller, &request.hosts, &revoked, &mut outcome);
+    let finished = interrupts.during(finishing).await;
+    caller
+        .output
+        .note("put the new password where each host reads its own from, such as /etc/default/weft");
+    printed
+        .unwrap_or_else(|| caller.output.json(&outcome))
+        .context("the hosts have a new password: make another one with `weft password add`")?;
+    finished.context(
+        "interrupted: the hosts are shut out, but their addresses stay theirs for a day unless you run `weft rmpeer HOST` for each",
+    )
+}
+
+/// Waits for the hosts that stay, and takes over the addresses of those that are `gone`.
+async fn finish_revocation(
+    caller: &mut Caller,
+    gone: &[String],
+    revoked: &Revoked,
+    outcome: &mut Outcome,
+) {
+    let deadline = Instant::now() + TIMEOUT;
+    let followed = until_followed(&caller.client, revoked, deadline).await;
+    outcome.hosts = followed.unwrap_or_default();
+    let (hosts, all, id) = (outcome.hosts, revoked.hosts, &revoked.id);
+    caller.output.note(&if hosts >= all {
+        format!("the {all} hosts that stay have the new password, {id}")
+    } else {
+        format!(
+            "{hosts} of {all} hosts have the new password, {id}; launch the others with it: `weft status peers` shows who is missing"
+        )
+    });
+    for host in gone {
+        match take_over(&caller.client, host, deadline).await {
+            Ok(taken) => outcome.addresses += taken.addresses,
+            Err(error) => caller.output.note(&format!(
+                "the addresses of {host} are not free yet ({error}): run `weft rmpeer {host}` later"
+            )),
+        }
+    }
+}
+
+/// How long the remaining hosts may take to switch passwords, and the revoked one to become unreachable.
+const TIMEOUT: Duration = Duration::from_secs(15);
+const POLL: Duration = Duration::from_millis(100);
+
+#[derive(Serialize)]
+struct Outcome {
+    /// The new password's id.
+    id: String,
+    /// Only if this command generated it.
+    password: Option<String>,
+    /// How many hosts accept it.
+    hosts: usize,
+    /// How many addresses of the revoked hosts were reclaimed.
+    addresses: u64,
+}
+
+/// The signals that would end the command before it has printed the password.
+struct Interrupts {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl Interrupts {
+    fn catch() -> io::Result<Self> {
+        // With a handler registered, the command outlives its terminal.
+        drop(signal(SignalKind::hangup())?);
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
+    }
+
+    /// The result of some work, unless a signal comes first.
+    async fn during<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            done = work => Some(done),
+            _ = self.interrupt.recv() => None,
+            _ = self.terminate.recv() => None,
+        }
+    }
+}
+
+/// Whether it is certain that the router has not revoked anybody. One that cannot write its state has.
+fn has_changed_nothing(error: &CallError) -> bool {
+    matches!(
+        error,
+        CallError::NotRunning { .. }
+            | CallError::Permission { .. }
+            | CallError::Connect { .. }
+            | CallError::Refused { status: ..500, .. }
+    )
+}
+
+/// Waits until all remaining hosts have the new password, or until `deadline`; returns how many have it.
+async fn until_followed(
+    client: &Client,
+    revoked: &Revoked,
+    deadline: Instant,
+) -> Result<usize, CallError> {
+    loop {
+        let passwords = client.passwords().await?.passwords;
+        let new = passwords.iter().find(|password| password.id == revoked.id);
+        let hosts = new.map_or(0, |new| new.hosts);
+        if hosts >= revoked.hosts || Instant::now() >= deadline {
+            return Ok(hosts);
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// Takes over a host's addresses once it is unreachable.
+async fn take_over(client: &Client, host: &str, deadline: Instant) -> Result<TakenOver, CallError> {
+    loop {
+        match client.take_over(host).await {
+            Err(error) if error.is_conflict() && Instant::now() < deadline => sleep(POLL).await,
+            answer => return answer,
+        }
+    }
+}

@@ -1,0 +1,298 @@
+//! `weft setup docker` and `weft setup docker-plugin`: how dockerd learns of weft.
+
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::commands::env::{DOCKER_SOCKET, POLL_INTERVAL};
+use anyhow::{Context, bail};
+use clap::Args;
+use tokio::time::Instant;
+use weft_api::Client;
+use weft_engines::docker::managed::{self, Managed};
+use weft_engines::docker::proxy::Daemon;
+use weft_engines::docker::setup;
+use weft_engines::docker::setup::dockerd::{self, Dockerd};
+use weft_engines::docker::setup::{DaemonSettings, Resolver, Setup, Undo, stand_in};
+
+/// Arguments of `setup docker`.
+#[derive(Debug, Clone, Args)]
+pub struct SetupDockerArgs {
+    /// Take it out again
+    #[arg(long, conflicts_with = "default_runtime")]
+    pub undo: bool,
+    /// Take it out again because weft is about to be deleted
+    ///
+    /// Containers that were made with weft's runtime start with runc alone from then on.
+    #[arg(long, conflicts_with_all = ["undo", "default_runtime", "dns"])]
+    pub uninstall: bool,
+    /// Make it the runtime of all new containers, where none is named
+    #[arg(long)]
+    pub default_runtime: bool,
+    /// Have all containers ask weft's resolver for names; dockerd reads that when it starts
+    #[arg(long, conflicts_with = "undo")]
+    pub dns: bool,
+    /// dockerd's configuration file
+    #[arg(long, value_name = "FILE", default_value = weft_engines::docker::setup::DAEMON_JSON)]
+    pub config: PathBuf,
+}
+
+/// Arguments of `setup docker-plugin`.
+#[derive(Debug, Clone, Args)]
+pub struct SetupDockerPluginArgs {
+    /// Have Docker end and forget it
+    #[arg(long)]
+    pub undo: bool,
+    /// What it is called, on all nodes alike
+    #[arg(long, value_name = "NAME", default_value = weft_engines::docker::managed::NAME)]
+    pub name: String,
+}
+
+/// Runs `weft setup docker`; returns notes for the user.
+pub(crate) async fn setup(args: &SetupDockerArgs, router: &Client) -> anyhow::Result<Vec<String>> {
+    let config = &args.config;
+    let dockerd = Dockerd::find(Path::new(PID_FILE), config);
+    if dockerd.is_none() && dockerd::is_elsewhere(Path::new(DOCKER_SOCKET), config) {
+        bail!(
+            "Docker answers on {DOCKER_SOCKET}, but no dockerd that reads {} runs here, as in a container: run this on the host itself, with the program weft there",
+            config.display()
+        );
+    }
+    let program = std::env::current_exe().context("cannot tell where this program is")?;
+    if args.uninstall {
+        return uninstall(config, router, dockerd, &program).await;
+    }
+    if args.undo {
+        let mut undone = undo(config, router, dockerd).await?;
+        undone.notes.extend(still_used(&undone.users));
+        return Ok(undone.notes);
+    }
+    let resolver = match args.dns {
+        true => Some(resolver(router).await?),
+        false => None,
+    };
+    let wanted = DaemonSettings {
+        runtime: &setup::link(&program)?,
+        default: args.default_runtime,
+        resolver: resolver.as_ref(),
+    };
+    let flags = dockerd.map(Dockerd::flags).unwrap_or_default();
+    let installed = setup::install(config, wanted, &flags)?;
+    let taken = match taken(dockerd, config).await {
+        Ok(taken) => taken,
+        Err(error) => {
+            installed.give_up()?;
+            return Err(error);
+        }
+    };
+    let mut notes = vec![written(config, &installed.done), taken.to_owned()];
+    if args.dns {
+        notes.push(READ_AT_START.to_owned());
+    }
+    Ok(notes)
+}
+
+/// What remains after the setup is undone.
+struct Undone {
+    notes: Vec<String>,
+    /// The containers that still use the runtime.
+    users: Vec<String>,
+    /// Whether dockerd has stopped giving the runtime to new containers.
+    forgotten: bool,
+}
+
+/// Undoes the setup, except for what containers need in order to start.
+async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyhow::Result<Undone> {
+    // Without a router, assume the default resolver.
+    let resolver = resolver(router).await.unwrap_or_else(|_| Resolver {
+        address: USUAL_RESOLVER,
+        domain: USUAL_DOMAIN.to_owned(),
+        others: setup::servers_of_host(),
+        searched: Vec::new(),
+    });
+    let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
+    let users = setup::users_of_runtime(config, &daemon).await;
+    let undo = Undo::plan(config, &resolver, !users.is_empty())?;
+    let told = match undo.write_for_reload()? {
+        true => forgotten(dockerd, &daemon, !users.is_empty()).await,
+        false => Ok(None),
+    };
+    let told = match told {
+        Ok(told) => told,
+        Err(error) => {
+            undo.give_up()?;
+            return Err(error);
+        }
+    };
+    let other_servers = undo.other_servers();
+    let mut notes = vec![written(config, &undo.finish()?)];
+    notes.extend(told.map(str::to_owned));
+    if let Some(others) = other_servers {
+        if dockerd.is_some() {
+            notes.push(ASKED_UNTIL_RESTART.to_owned());
+        }
+        if !others.is_empty() {
+            notes.push(format!(
+                "`dns` in {} still names {}: delete them there if they are not yours",
+                config.display(),
+                others.join(", ")
+            ));
+        }
+    }
+    let forgotten = told != Some(FORGOTTEN_LATER);
+    Ok(Undone {
+        notes,
+        users,
+        forgotten,
+    })
+}
+
+/// Undoes the setup for a program that is about to be deleted: containers that use the runtime fall back to runc.
+async fn uninstall(
+    config: &Path,
+    router: &Client,
+    dockerd: Option<Dockerd>,
+    program: &Path,
+) -> anyhow::Result<Vec<String>> {
+    let place = stand_in::place(config, program);
+    let undone = undo(config, router, dockerd).await;
+    let is_done = |undone: &Undone| undone.users.is_empty() && undone.forgotten;
+    if undone.as_ref().is_ok_and(is_done) {
+        stand_in::unlink(&place, program)?;
+        return undone.map(|undone| undone.notes);
+    }
+    // Whatever went wrong, dockerd must not look for a program that is gone.
+    stand_in::leave(&place, program)?;
+    let Undone {
+        mut notes, users, ..
+    } = undone?;
+    if !users.is_empty() {
+        notes.push(format!(
+            "these containers were made with weft's runtime, and start with runc alone from here on: {}. {} sees to that: delete it when they are gone",
+            users.join(", "),
+            place.display()
+        ));
+    }
+    Ok(notes)
+}
+
+/// What to do about containers that have weft's runtime.
+pub(crate) fn still_used(users: &[String]) -> Option<String> {
+    let program = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("weft"));
+    let runtime = stand_in::place(Path::new(setup::DAEMON_JSON), &program);
+    (!users.is_empty() && !stand_in::is_script(&runtime)).then(|| {
+        format!(
+            "these containers were made with weft's runtime and cannot start without it, so dockerd must know it and {} must stay: {}. They start without a router too. When you have removed them (`docker rm`), or recreated them without weft: `weft setup docker --undo`. If weft is to go before them: `weft setup docker --uninstall`",
+            program.display(),
+            users.join(", ")
+        )
+    })
+}
+
+fn written(config: &Path, done: &Setup) -> String {
+    let config = config.display();
+    match done {
+        Setup::Unchanged => format!("{config} is as it should be"),
+        Setup::Written(None) => format!("wrote {config}"),
+        Setup::Written(Some(copy)) => {
+            format!("wrote {config}; as it was it is in {}", copy.display())
+        }
+        Setup::Removed => format!("removed {config}: nothing else was in it"),
+    }
+}
+
+async fn resolver(router: &Client) -> anyhow::Result<Resolver> {
+    let network = router.network().await?;
+    match (network.dns, network.domain) {
+        (Some(address), Some(domain)) => Ok(Resolver {
+            address,
+            others: setup::servers_of_host(),
+            searched: setup::domains_of_host(&domain),
+            domain,
+        }),
+        (None, _) | (_, None) => bail!(
+            "DNS is switched off on this router: start it without --no-dns, or leave --dns out"
+        ),
+    }
+}
+
+/// Runs `weft setup docker-plugin`; returns a note for the user.
+pub(crate) async fn setup_plugin(
+    args: &SetupDockerPluginArgs,
+    router: &Path,
+) -> anyhow::Result<String> {
+    let name = &args.name;
+    let done = if args.undo {
+        managed::undo(name).await?
+    } else {
+        managed::install(name, router).await?
+    };
+    let use_it = format!(
+        "on a manager, `docker network create -d {name}:latest --ipam-driver {name}:latest --attachable NETWORK`"
+    );
+    Ok(match done {
+        Managed::Made => {
+            format!("Docker runs the plugin {name}; when it does on all nodes: {use_it}")
+        }
+        Managed::Enabled => format!("Docker runs the plugin {name} again"),
+        Managed::Unchanged => {
+            format!("Docker runs a plugin {name} already; to replace it, remove it first (--undo)")
+        }
+        Managed::Removed => format!("Docker no longer has the plugin {name}"),
+        Managed::Absent => format!("Docker has no plugin {name}"),
+    })
+}
+
+/// Reloads a running dockerd, and waits until it knows the runtime.
+async fn taken(dockerd: Option<Dockerd>, config: &Path) -> anyhow::Result<&'static str> {
+    let Some(dockerd) = dockerd else {
+        return Ok("dockerd is not running; it reads this when it starts");
+    };
+    dockerd.reload().context(NOT_RELOADED)?;
+    let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
+    let begin = Instant::now();
+    while begin.elapsed() < RELOAD_TIMEOUT {
+        if daemon.knows_runtime().await? {
+            return Ok(KNOWN);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    bail!(
+        "dockerd did not take the runtime from {}, which is as it was again: its log says why; it may have been started with --add-runtime or another --config-file",
+        config.display()
+    )
+}
+
+/// Reloads a running dockerd, and waits until our runtime is no longer the default and, unless `kept`, is unregistered.
+async fn forgotten(
+    dockerd: Option<Dockerd>,
+    daemon: &Daemon,
+    kept: bool,
+) -> anyhow::Result<Option<&'static str>> {
+    let Some(dockerd) = dockerd else {
+        return Ok(None);
+    };
+    dockerd.reload().context(NOT_RELOADED)?;
+    let begin = Instant::now();
+    while begin.elapsed() < RELOAD_TIMEOUT {
+        let known = daemon.knows_runtime().await?;
+        if !daemon.has_runtime_as_default().await? && known == kept {
+            return Ok((!kept).then_some(FORGOTTEN));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(Some(FORGOTTEN_LATER))
+}
+
+const NOT_RELOADED: &str = "cannot make dockerd reload its configuration";
+const KNOWN: &str =
+    "dockerd knows the runtime: `docker run --runtime=weft` puts a container on the network";
+const FORGOTTEN: &str = "dockerd no longer has the runtime";
+const FORGOTTEN_LATER: &str = "dockerd has not applied this yet, and will at its next start; until then containers may get weft's runtime";
+const READ_AT_START: &str = "dockerd reads the resolver when it starts: restart it, and new containers find names of other hosts";
+const ASKED_UNTIL_RESTART: &str = "dockerd reads the resolver when it starts: restart it, or containers keep asking weft's, which takes seconds for each name where no router runs";
+const USUAL_RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
+const USUAL_DOMAIN: &str = "weft.local";
+const PID_FILE: &str = "/var/run/docker.pid";
+/// How long dockerd may take to read its configuration: milliseconds, and many seconds on a busy host.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,0 +1,141 @@
+//! `weft setup kubernetes`: makes this host a node whose pods are on weft's network.
+//!
+//! First the host gets its address on the network, since it is the pods' gateway and the API server reaches pods
+//! through it. Then the plugin is installed, and last the network, which makes the node ready.
+
+use std::env;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Args;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+use weft_api::{CallError, ContainerId};
+use weft_engines::attach::expose::{Masquerade, expose};
+use weft_engines::cni::setup;
+use weft_kubernetes::{Account, ApiError, Client};
+
+use super::NOT_SET_UP;
+use crate::caller::{Caller, Done, call};
+use crate::commands::attach::patiently;
+
+/// Arguments of `setup kubernetes`.
+#[derive(Debug, Clone, Args)]
+pub struct SetupKubernetesArgs {
+    /// Take plugin and network away again
+    #[arg(long)]
+    pub undo: bool,
+    /// Stay until ended by a signal, and then take the network away if weft was removed from the cluster
+    #[arg(long, conflicts_with = "undo")]
+    pub stay: bool,
+    /// Where plugins are
+    #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = weft_engines::cni::setup::BIN_DIR)]
+    pub bin_dir: PathBuf,
+    /// Where networks are described; the first by name is that of the pods
+    #[arg(long, env = "WEFT_CNI_CONF_DIR", value_name = "DIR", default_value = weft_engines::cni::setup::CONF_DIR)]
+    pub conf_dir: PathBuf,
+    /// Folder of the service account, as given to `weft launch`
+    #[arg(
+        long,
+        env = "WEFT_KUBERNETES_ACCOUNT",
+        value_name = "DIR",
+        default_value = weft_kubernetes::Account::FILES
+    )]
+    pub kubernetes_account: PathBuf,
+}
+
+pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
+    if args.undo {
+        setup::remove(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
+        caller.explain(&setup::notes(&args.conf_dir));
+        return Ok(());
+    }
+    let mut end = signal(SignalKind::terminate()).context("cannot start")?;
+    tokio::select! {
+        done = make_node(caller, args) => {
+            done?;
+            if !args.stay {
+                return Ok(());
+            }
+            end.recv().await;
+        }
+        _ = end.recv() => {}
+    }
+    if args.stay && is_removed(&args.kubernetes_account).await {
+        setup::leave_node(&args.conf_dir).context(NOT_SET_UP)?;
+        let note = "weft was removed from the cluster: this node waits for another network";
+        caller.output.note(note);
+    }
+    Ok(())
+}
+
+async fn make_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
+    expose_gateway(caller).await?;
+    let (bin, conf) = (&args.bin_dir, &args.conf_dir);
+    let [program, network] = setup::install_on_node(bin, conf).context(NOT_SET_UP)?;
+    let (program, network) = (program.display(), network.display());
+    caller.output.note(&format!(
+        "{program} and {network} are in place: pods of this node are on weft's network"
+    ));
+    caller.explain(&setup::notes(conf));
+    if !setup::has_portmap(bin) {
+        caller.output.note(&format!(
+            "pods with a hostPort do not get it: there is no plugin `portmap` in {}; Debian's package containernetworking-plugins has it",
+            bin.display()
+        ));
+    }
+    Ok(())
+}
+
+/// Exposes the host as soon as a router is running and has an address for it.
+async fn expose_gateway(caller: &mut Caller) -> Done {
+    let client = caller.client.clone();
+    let mut told = String::new();
+    loop {
+        let exposing = expose(&client, &[], None, Masquerade::Containers);
+        let exposed = patiently(caller, async || Some(ContainerId::expose()), exposing).await;
+        let Err(error) = exposed else {
+            return Ok(());
+        };
+        let is_full = |error: &CallError| matches!(error, CallError::Refused { status: 503, .. });
+        let may_pass = call(&error).is_some_and(|error| error.is_absence() || is_full(error));
+        if !may_pass {
+            return Err(error);
+        }
+        let why = error.to_string();
+        if why != told {
+            caller
+                .output
+                .note(&format!("waiting for the router: {why}"));
+            told = why;
+        }
+        sleep(RETRY).await;
+    }
+}
+
+/// Whether weft has been removed from the cluster: unlike an upgrade, `kubectl delete -f` revokes the service account's
+/// permissions before it stops the pods.
+async fn is_removed(account: &Path) -> bool {
+    let variable = |name: &str| env::var(name).ok();
+    let Ok(account) = Account::new(account, variable) else {
+        return false;
+    };
+    let client = Client::new(account);
+    let nodes = client
+        .get::<serde_json::Value>("/api/v1/nodes?limit=1")
+        .await;
+    matches!(
+        nodes,
+        Err(ApiError::Refused {
+            status: 401 | 403,
+            ..
+        })
+    )
+}
+
+/// The retry interval while the router is not running.
+const RETRY: Duration = Duration::from_millis(500);
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,157 @@
+//! `dist/kubernetes.yaml` fits the program: nobody can try it without a cluster.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use clap::{Arg, Args, Command, FromArgMatches, Parser};
+use serde_json::{Value, json};
+use weft_kubernetes::{Namespace, NetworkPolicy, Node, Object, Pod};
+
+use crate::LaunchArgs;
+use crate::commands::policy::documents;
+use crate::commands::setup::{SetupArgs, SetupCommand};
+
+const MANIFEST: &str = include_str!("../../../../../dist/kubernetes.yaml");
+
+fn objects() -> Vec<Value> {
+    let documents = documents::parse("kubernetes.yaml", MANIFEST).unwrap();
+    documents
+        .into_iter()
+        .map(|document| document.value)
+        .collect()
+}
+
+fn object(kind: &str) -> Value {
+    let objects = objects();
+    let mut objects = objects.into_iter().filter(|object| object["kind"] == kind);
+    let object = objects.next().unwrap();
+    assert!(objects.next().is_none(), "there are two of {kind}");
+    object
+}
+
+fn pod() -> Value {
+    object("DaemonSet")["spec"]["template"]["spec"].take()
+}
+
+fn container(name: &str) -> Value {
+    let containers = pod()["containers"].take();
+    let mut containers = containers.as_array().unwrap().iter();
+    containers
+        .find(|container| container["name"] == name)
+        .unwrap()
+        .clone()
+}
+
+fn texts(list: &Value) -> Vec<&str> {
+    list.as_array()
+        .unwrap()
+        .iter()
+        .map(|text| text.as_str().unwrap())
+        .collect()
+}
+
+/// What `weft launch` is told by its words and its environment; values that only the cluster knows are left out.
+#[test]
+fn the_router_understands_all_it_is_told() {
+    let router = container("weft");
+    let command = LaunchArgs::augment_args(Command::new("launch"));
+    let mut words: Vec<String> = texts(&router["args"])
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
+    for variable in router["env"].as_array().unwrap() {
+        let name = variable["name"].as_str().unwrap();
+        let reads = |arg: &&Arg| arg.get_env().is_some_and(|env| env == name);
+        let arg = command.get_arguments().find(reads);
+        let arg = arg.unwrap_or_else(|| panic!("no option reads {name}"));
+        let flag = format!("--{}", arg.get_long().unwrap());
+        match variable["value"].as_str() {
+            Some(value) if arg.get_action().takes_values() => words.push(format!("{flag}={value}")),
+            Some(_) => words.push(flag),
+            None => assert!(variable["valueFrom"].is_object(), "{name} has no value"),
+        }
+    }
+    let matches = command.clone().try_get_matches_from(&words).unwrap();
+    let args = LaunchArgs::from_arg_matches(&matches).unwrap();
+    assert!(args.foreground && args.kubernetes.kubernetes);
+    let page = args.host.status_addr.0.unwrap().0.to_string();
+    for probe in ["livenessProbe", "readinessProbe"] {
+        let asked = &router[probe]["httpGet"];
+        let asked = format!("{}:{}", asked["host"].as_str().unwrap(), asked["port"]);
+        assert_eq!(asked, page);
+    }
+    assert_mounted(
+        &router,
+        &[args.host.state_dir.as_path(), Path::new("/run/weft")],
+    );
+}
+
+#[test]
+fn the_installer_writes_to_the_host() {
+    #[derive(Parser)]
+    struct Setup {
+        #[command(flatten)]
+        args: SetupArgs,
+    }
+    let installer = container("cni");
+    let words = texts(&installer["args"]);
+    let Some(SetupCommand::Kubernetes(args)) = Setup::parse_from(words).args.what else {
+        panic!("it does not run `weft setup kubernetes`");
+    };
+    assert!(args.stay);
+    assert_mounted(
+        &installer,
+        &[&args.bin_dir, &args.conf_dir, Path::new("/run/weft")],
+    );
+}
+
+/// These folders are the host's own, at the same place.
+fn assert_mounted(container: &Value, folders: &[&Path]) {
+    let (pod, mounts) = (pod(), container["volumeMounts"].as_array().unwrap());
+    for folder in folders {
+        let folder = folder.to_str().unwrap();
+        let mut mounts = mounts.iter().filter(|mount| mount["mountPath"] == folder);
+        let mount = mounts
+            .next()
+            .unwrap_or_else(|| panic!("{folder} is not mounted"));
+        let volumes = pod["volumes"].as_array().unwrap();
+        let volume = volumes
+            .iter()
+            .find(|volume| volume["name"] == mount["name"]);
+        assert_eq!(volume.unwrap()["hostPath"]["path"], folder);
+    }
+}
+
+#[test]
+fn the_account_has_the_rights_that_are_used_and_no_others() {
+    let role = object("ClusterRole");
+    let mut allowed = BTreeSet::new();
+    for rule in role["rules"].as_array().unwrap() {
+        assert_eq!(rule["verbs"], json!(["get", "list", "watch"]));
+        for (group, resource) in texts(&rule["apiGroups"]).into_iter().flat_map(|group| {
+            texts(&rule["resources"])
+                .into_iter()
+                .map(move |r| (group, r))
+        }) {
+            allowed.insert(match group {
+                "" => format!("/api/v1/{resource}"),
+                group => format!("/apis/{group}/v1/{resource}"),
+            });
+        }
+    }
+    let used = [Node::PATH, Pod::PATH, Namespace::PATH, NetworkPolicy::PATH];
+    assert_eq!(allowed, used.map(str::to_owned).into());
+    let (account, binding) = (object("ServiceAccount"), object("ClusterRoleBinding"));
+    assert_eq!(binding["roleRef"]["name"], role["metadata"]["name"]);
+    for part in ["name", "namespace"] {
+        assert_eq!(binding["subjects"][0][part], account["metadata"][part]);
+    }
+    assert_eq!(pod()["serviceAccountName"], account["metadata"]["name"]);
+}
+
+/// What is deleted goes in this order, and the pods must see that their rights are gone.
+#[test]
+fn the_pods_are_deleted_last() {
+    let objects = objects();
+    assert_eq!(objects.last().unwrap()["kind"], "DaemonSet");
+}

@@ -1,0 +1,47 @@
+//! `weft stop`: stops the router, and waits until it no longer answers.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Args;
+use weft_api::{CallError, Client};
+
+use crate::caller::{Caller, Done};
+
+/// Stop the router; containers of this host keep talking to each other
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Example:
+  weft stop   until the next `weft launch`")]
+pub struct StopArgs;
+
+/// Stops the router and waits until it no longer answers. As in Weave Net, a router that is not running gets a
+/// note, not an error.
+pub(super) async fn run(caller: &mut Caller) -> Done {
+    match caller.client.stop().await {
+        Err(CallError::NotRunning { .. }) => {
+            caller.output.note("the router is not running");
+            Ok(())
+        }
+        Err(error) => Err(error.into()),
+        Ok(()) => wait_until_stopped(&caller.client).await,
+    }
+}
+
+/// Waits until nothing answers on the socket.
+pub(crate) async fn wait_until_stopped(client: &Client) -> anyhow::Result<()> {
+    let gone = async {
+        while !matches!(client.network().await, Err(CallError::NotRunning { .. })) {
+            tokio::time::sleep(STOP_POLL).await;
+        }
+    };
+    let waited = tokio::time::timeout(STOP_TIMEOUT, gone).await;
+    waited.ok().with_context(|| {
+        let socket = client.socket().display();
+        format!("the router on {socket} still answers after {STOP_TIMEOUT:?}: look at its log")
+    })
+}
+
+/// How long a router may take to stop: it notifies its peers and flushes its state.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const STOP_POLL: Duration = Duration::from_millis(50);

@@ -1,0 +1,118 @@
+//! The help texts, and how arguments are parsed.
+
+use clap::{CommandFactory, Parser};
+
+use crate::LaunchArgs;
+use crate::commands::attach::AddressOrTarget;
+use crate::commands::*;
+use crate::testing::assert_kept;
+
+/// One Ethernet for containers on many hosts
+#[derive(Debug, Parser)]
+#[command(name = "weft")]
+struct Weft {
+    #[command(flatten)]
+    global: GlobalArgs,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    Launch(Box<LaunchArgs>),
+    #[command(flatten)]
+    Client(ClientCommand),
+}
+
+fn parse(args: &str) -> Result<ClientCommand, clap::Error> {
+    let args = ["weft"].into_iter().chain(args.split_whitespace());
+    match Weft::try_parse_from(args)?.command {
+        Command::Client(command) => Ok(command),
+        Command::Launch(_) => panic!("launch is no call"),
+    }
+}
+
+#[test]
+fn the_help_texts() {
+    // What is in the environment of the one who runs the test is not part of the text.
+    let own = |command: clap::Command| {
+        let command = command.term_width(100);
+        command.mut_args(|arg| arg.hide_env_values(true))
+    };
+    let mut weft = own(Weft::command());
+    weft.build();
+    let mut text = weft.render_long_help().to_string();
+    for sub in weft
+        .get_subcommands()
+        .filter(|sub| sub.get_name() != "help")
+    {
+        text.push_str("\n----------------------------------------\n");
+        text.push_str(&own(sub.clone()).render_long_help().to_string());
+    }
+    assert_kept("help.txt", &text);
+}
+
+#[test]
+fn addresses_and_containers_are_told_apart() {
+    let Ok(ClientCommand::Attach(args)) =
+        parse("attach net:default 10.2.1.7/24 --name www.weft.local netns:/run/c1")
+    else {
+        panic!("attach");
+    };
+    let address = |text: &str| AddressOrTarget::Address(text.parse().unwrap());
+    let target = AddressOrTarget::Target("netns:/run/c1".parse().unwrap());
+    let expected = [address("net:default"), address("10.2.1.7/24"), target];
+    assert_eq!(args.operands, expected);
+    assert_eq!(args.name.as_deref(), Some("www.weft.local"));
+}
+
+#[test]
+fn a_short_h_gives_a_name_where_weave_net_had_it() {
+    let Ok(ClientCommand::Expose(args)) = parse("expose -h gw.weft.local") else {
+        panic!("expose");
+    };
+    assert_eq!(args.name.as_deref(), Some("gw.weft.local"));
+    let Ok(ClientCommand::DnsAdd(args)) = parse("dns-add 192.0.2.1 c1 -h db") else {
+        panic!("dns-add");
+    };
+    assert_eq!(args.names.operands.len(), 2);
+    assert_eq!(args.names.name.as_deref(), Some("db"));
+    let help = parse("expose --help").unwrap_err();
+    assert_eq!(help.kind(), clap::error::ErrorKind::DisplayHelp);
+}
+
+#[test]
+fn mistakes_are_explained() {
+    for (args, said) in [
+        ("attach", "CONTAINER"),
+        (
+            "attach net:web c1",
+            "is not an address with a prefix length",
+        ),
+        ("attach 10.2.1.7 c1", "has no prefix length"),
+        ("attach pid:x", "is not a process number"),
+        ("connect", "PEER"),
+        (
+            "status everything",
+            "[possible values: targets, connections, peers, macs, dns, ipam, networks]",
+        ),
+        ("atach c1", "attach"),
+        ("attach c1 --name x --without-dns", "cannot be used with"),
+        ("dns-add", "IP|TARGET"),
+    ] {
+        let error = parse(args).unwrap_err().to_string();
+        assert!(error.contains(said), "{args}: {error}");
+    }
+}
+
+#[test]
+fn json_and_socket_may_stand_anywhere() {
+    for args in [
+        "weft --json --socket /s status",
+        "weft status --json --socket /s",
+    ] {
+        let weft = Weft::try_parse_from(args.split(' ')).unwrap();
+        assert!(weft.global.json);
+        assert_eq!(weft.global.socket, PathBuf::from("/s"));
+    }
+}

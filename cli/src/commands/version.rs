@@ -1,0 +1,37 @@
+//! `weft version`.
+
+use clap::Args;
+use serde::Serialize;
+
+use crate::caller::{Caller, Done};
+use crate::weave;
+
+/// Print the version of this program, and of the router if that is another
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Example:
+  weft version")]
+pub struct VersionArgs;
+
+pub(super) async fn run(caller: &mut Caller) -> Done {
+    #[derive(Serialize)]
+    struct Version {
+        weft: &'static str,
+        router: Option<String>,
+    }
+    let router = caller
+        .client
+        .status()
+        .await
+        .ok()
+        .map(|report| report.version);
+    let (weft, weave) = (env!("CARGO_PKG_VERSION"), weave::VERSION);
+    let text = match &router {
+        _ if weave::is_called() => {
+            format!("weave script {weave}\nweave {weave} (weft {weft})\n")
+        }
+        Some(router) if router != weft => format!("weft {weft}\nrouter {router}\n"),
+        Some(_) | None => format!("weft {weft}\n"),
+    };
+    caller.show(&Version { weft, router }, |_| text)
+}

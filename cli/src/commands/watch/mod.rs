@@ -1,0 +1,257 @@
+//! `weft watch`: who talks to whom on this host's network, and whether it is answered.
+//!
+//! Frames are captured as they enter the host's bridges, from containers and from other hosts, so each is seen once,
+//! whichever path it takes. The capture is outside the router's data path, and streams cost nothing.
+
+mod flows;
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+use serde::Serialize;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval};
+use weft_api::{Client, Report};
+
+use crate::caller::{Caller, Done};
+use crate::commands::capture::frames::{Detail, Frames};
+use crate::commands::ping::{addresses, micros, ms, ping};
+use crate::with_causes;
+use flows::{Flow, Flows, Protocol, Verdict};
+
+/// Show the connections of this host's containers as they happen, and which get no answer
+///
+/// Prints each connection, datagram and ping once it is answered or refused, or after three seconds without an
+/// answer, with the reason.
+#[derive(Debug, Clone, Default, Args)]
+#[command(after_help = "\
+Examples:
+  weft watch                 all that begins on this host, until Ctrl-C
+  weft watch --dropped db    what gets no answer from db, and why
+  weft watch --port 5432 --json")]
+pub struct WatchArgs {
+    /// Show only what these say or hear: names or addresses [default: all]
+    #[arg(value_name = "NAME|IP")]
+    pub who: Vec<String>,
+    /// Show only what goes to this port
+    #[arg(long, value_name = "PORT")]
+    pub port: Option<u16>,
+    /// Show only what was refused, or got no answer
+    #[arg(long)]
+    pub dropped: bool,
+}
+
+pub(super) async fn run(caller: &mut Caller, args: &WatchArgs) -> Done {
+    let output = &mut caller.output;
+    watch(&caller.client, args, |seen| output.line(seen).is_ok()).await
+}
+
+/// A flow and its outcome: one line of `weft watch`.
+#[derive(Debug, Clone, Serialize)]
+pub struct FlowRecord {
+    /// Unix time in milliseconds.
+    time_ms: u64,
+    from: String,
+    to: String,
+    /// None for a ping, or if nothing has the address.
+    port: Option<u16>,
+    protocol: Protocol,
+    /// `answered`, `refused` or `unanswered`.
+    verdict: &'static str,
+    /// Time until the reply, in microseconds.
+    answer_us: Option<u64>,
+    /// Why there was no reply.
+    why: Option<String>,
+}
+
+impl std::fmt::Display for FlowRecord {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let seconds = self.time_ms / 1000 % 86_400;
+        let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
+        let what = match (self.protocol, self.port) {
+            (Protocol::Tcp, Some(port)) => format!("{}:{port}/tcp", self.to),
+            (Protocol::Udp, Some(port)) => format!("{}:{port}/udp", self.to),
+            (Protocol::Arp, _) => self.to.clone(),
+            (_, _) => format!("{} ping", self.to),
+        };
+        write!(f, "{hours:02}:{minutes:02}:{:02}Z ", seconds % 60)?;
+        write!(f, "{:<15} -> {what:<26} {}", self.from, self.verdict)?;
+        if let Some(answer) = self.answer_us {
+            write!(f, " in {}", ms(answer))?;
+        }
+        match &self.why {
+            Some(why) => write!(f, ": {why}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Reports every new flow, until `show` signals that the reader is gone.
+///
+/// # Errors
+/// The router does not answer, a name in `args` is unknown, or the bridges' ports cannot be captured.
+pub async fn watch(
+    client: &Client,
+    args: &WatchArgs,
+    mut show: impl FnMut(&FlowRecord) -> bool,
+) -> anyhow::Result<()> {
+    let report = client.status().await?;
+    let mut names = Names::read(&report);
+    let mut who = addresses_of(&report, &args.who)?;
+    let mut frames = Frames::open(Detail::WhoTalks, &report).await?;
+    let mut flows = Flows::default();
+    let mut reasons = JoinSet::new();
+    let mut looks = interval(LOOK_INTERVAL);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut refresh = interval(NAMES_INTERVAL);
+    refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    refresh.reset();
+    loop {
+        let mut seen: Vec<FlowRecord> = Vec::new();
+        tokio::select! {
+            Some(frame) = frames.next() => {
+                let found = flows.handle(&frame.bytes, Instant::now());
+                let found = found.filter(|(flow, _)| is_wanted(flow, &who, args.port));
+                seen.extend(found.map(|(flow, verdict)| names.seen(&flow, verdict)));
+            }
+            Some(explained) = reasons.join_next() => seen.extend(explained),
+            _ = refresh.tick() => {
+                // A restarting router is back soon; keep using its last report until then.
+                if let Ok(report) = client.status().await {
+                    names = Names::read(&report);
+                    // Containers get new addresses when they restart.
+                    who = addresses_of(&report, &args.who).unwrap_or(who);
+                    frames.follow(&report).await?;
+                }
+            }
+            // On a busy host each wake-up takes a processor from the router.
+            _ = looks.tick(), if !flows.is_empty() => {
+                let silent = flows.handle_timeout(Instant::now());
+                for flow in silent.iter().filter(|flow| is_wanted(flow, &who, args.port)) {
+                    let unanswered = names.seen(flow, Verdict::Unanswered);
+                    // Cap the diagnoses, so that an address scan does not make the router explain every address.
+                    if reasons.len() < MOST_REASONS {
+                        reasons.spawn(explain(client.clone(), flow.to.0, unanswered));
+                    } else {
+                        seen.push(unanswered);
+                    }
+                }
+            }
+        }
+        let wanted = |seen: &&FlowRecord| !args.dropped || seen.verdict != ANSWERED;
+        if !seen.iter().filter(wanted).all(&mut show) {
+            return Ok(());
+        }
+    }
+}
+
+/// Finds out why there is no answer, as `weft ping` does.
+async fn explain(client: Client, to: IpAddr, mut seen: FlowRecord) -> FlowRecord {
+    let why = match ping(&client, &to.to_string()).await {
+        Ok(_) => "the container is there, but does not answer this: is its program listening, and does its own firewall allow the port?".to_owned(),
+        Err(error) => with_causes(&error),
+    };
+    seen.why = Some(why);
+    seen
+}
+
+/// The addresses of all that were named.
+fn addresses_of(report: &Report, who: &[String]) -> anyhow::Result<Vec<IpAddr>> {
+    let of = |who: &String| match report.network.dns {
+        Some(resolver) if who == RESOLVER => Ok(vec![resolver.into()]),
+        Some(_) | None => addresses(report, who),
+    };
+    let all: anyhow::Result<Vec<_>> = who.iter().map(of).collect();
+    Ok(all?.concat())
+}
+
+/// Whether a flow involves one of these addresses (any, if there are none) and this port.
+fn is_wanted(flow: &Flow, who: &[IpAddr], port: Option<u16>) -> bool {
+    let is_one = who.is_empty() || who.contains(&flow.from.0) || who.contains(&flow.to.0);
+    is_one && port.is_none_or(|port| port == flow.to.1)
+}
+
+/// The names of addresses.
+#[derive(Debug, Default)]
+struct Names(HashMap<IpAddr, String>);
+
+impl Names {
+    fn read(report: &Report) -> Self {
+        let mut names = HashMap::new();
+        if let Some(resolver) = report.network.dns {
+            names.insert(resolver.into(), RESOLVER.to_owned());
+        }
+        if let Some(dns) = &report.dns {
+            let domain = format!(".{}", dns.domain);
+            for entry in &dns.entries {
+                let short = entry.name.strip_suffix(&domain).unwrap_or(&entry.name);
+                names
+                    .entry(entry.address)
+                    .or_insert_with(|| short.to_owned());
+            }
+        }
+        Self(names)
+    }
+
+    fn of(&self, addr: IpAddr) -> String {
+        let name = self.0.get(&addr).cloned();
+        name.unwrap_or_else(|| addr.to_string())
+    }
+
+    fn seen(&self, flow: &Flow, verdict: Verdict) -> FlowRecord {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let (verdict, answer_us) = match verdict {
+            Verdict::Answered(after) => (ANSWERED, Some(micros(after))),
+            Verdict::Refused => ("refused", None),
+            Verdict::Unanswered => ("unanswered", None),
+        };
+        FlowRecord {
+            time_ms: micros(now.unwrap_or_default()) / 1000,
+            from: self.of(flow.from.0),
+            to: self.of(flow.to.0),
+            port: matches!(flow.protocol, Protocol::Tcp | Protocol::Udp).then_some(flow.to.1),
+            protocol: flow.protocol,
+            verdict,
+            answer_us,
+            why: None,
+        }
+    }
+}
+
+const ANSWERED: &str = "answered";
+/// The display name of the resolver's address.
+const RESOLVER: &str = "resolver";
+/// How often to check for unanswered flows.
+const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often names and ports are read again.
+const NAMES_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum number of concurrent diagnoses.
+const MOST_REASONS: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::busy;
+
+    #[test]
+    fn whom_to_watch_is_found_by_any_name_and_refused_if_there_is_none() {
+        let mut report = busy();
+        let dns = report.dns.as_mut().unwrap();
+        let mut second = dns.entries[0].clone();
+        second.name = format!("second.{}", dns.domain);
+        let address = second.address;
+        dns.entries.push(second);
+        for typed in [
+            "second",
+            "SECOND",
+            "second.weft.local",
+            &address.to_string(),
+        ] {
+            let found = addresses_of(&report, &[typed.to_owned()]).unwrap();
+            assert!(found.contains(&address), "{typed}");
+        }
+        assert!(addresses_of(&report, &["secnd".to_owned()]).is_err());
+    }
+}

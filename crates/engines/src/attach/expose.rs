@@ -1,0 +1,140 @@
+//! The host itself on the network: addresses on its bridge.
+//!
+//! The router assigns them, since it must also restore them after a restart. This module only obtains and frees them,
+//! as for any container.
+
+use anyhow::bail;
+use weft_api::types::Expose;
+use weft_api::{Cidr, Client, ContainerId};
+
+use crate::AddressSpec;
+use crate::attach::detach::selected;
+use crate::attach::obtain::Obtained;
+use crate::calls::{add_name, remove_names, unless_not_found};
+
+/// Whose addresses are replaced by the host's in traffic between the network and the rest of the world.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Masquerade {
+    /// No addresses.
+    Nobody,
+    /// All addresses, since containers may have no return route to the outside.
+    Everybody,
+    /// Only those of containers, which use the host as their gateway. They see the real clients of published ports.
+    Containers,
+}
+
+/// Gives the host addresses on the network, and optionally a name. Repeating the call changes nothing and returns the
+/// same result.
+///
+/// # Errors
+/// No address is available, or the router refuses; partial changes are rolled back.
+pub async fn expose(
+    client: &Client,
+    addresses: &[AddressSpec],
+    name: Option<&str>,
+    masquerade: Masquerade,
+) -> anyhow::Result<Vec<Cidr>> {
+    let id = ContainerId::expose();
+    let mut obtained = Obtained::begin(client, &id).await?;
+    if let Err(error) = run(client, &mut obtained, addresses, name, masquerade).await {
+        for cidr in obtained.fresh() {
+            let _ = remove_names(client, &id, None, Some(cidr.addr())).await;
+            let _ = client.hide(cidr).await;
+        }
+        obtained.release().await;
+        return Err(error);
+    }
+    Ok(obtained.all)
+}
+
+async fn run(
+    client: &Client,
+    obtained: &mut Obtained<'_>,
+    addresses: &[AddressSpec],
+    name: Option<&str>,
+    masquerade: Masquerade,
+) -> anyhow::Result<()> {
+    let network = client.network().await?;
+    tokio::select! {
+        done = obtained.obtain(addresses, &network) => done?,
+        _ = tokio::signal::ctrl_c() => bail!("interrupted: nothing was exposed"),
+    }
+    for cidr in obtained.all.iter().copied() {
+        let request = Expose {
+            cidr,
+            masquerade: masquerade != Masquerade::Nobody,
+            gateway: masquerade == Masquerade::Containers,
+        };
+        client.expose(&request).await?;
+        if let Some(name) = name {
+            add_name(client, &ContainerId::expose(), name, cidr.addr()).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes the given addresses from the host, or by default those in the default subnet. Returns the addresses removed,
+/// which may be none.
+///
+/// # Errors
+/// The router refused, or is not running. Completed steps are kept; hiding again resumes.
+pub async fn hide(client: &Client, addresses: &[AddressSpec]) -> anyhow::Result<Vec<Cidr>> {
+    let id = ContainerId::expose();
+    let network = client.network().await?;
+    let held = client.addresses(&id).await?;
+    let meant = selected(addresses, &held, &network);
+    for cidr in &meant {
+        if network.domain.is_some() {
+            remove_names(client, &id, None, Some(cidr.addr())).await?;
+        }
+        unless_not_found(client.hide(*cidr).await)?;
+        unless_not_found(client.free(&id, cidr.addr()).await)?;
+    }
+    Ok(meant)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{FakeRouter, cidr};
+
+    #[tokio::test]
+    async fn exposing_twice_is_exposing_once_and_hiding_takes_all_back() {
+        let router = FakeRouter::start();
+        let first = expose(&router.client, &[], Some("gw"), Masquerade::Everybody)
+            .await
+            .unwrap();
+        assert_eq!(first, [cidr("10.32.0.1/16")]);
+        let again = expose(&router.client, &[], Some("gw"), Masquerade::Everybody)
+            .await
+            .unwrap();
+        assert_eq!(again, first);
+        assert_eq!((router.exposed(), router.names().len()), (first.clone(), 1));
+        assert_eq!(hide(&router.client, &[]).await.unwrap(), first);
+        assert_eq!((router.held(), router.names()), (vec![], vec![]));
+        assert_eq!(router.exposed(), []);
+        assert_eq!(hide(&router.client, &[]).await.unwrap(), []);
+    }
+
+    #[tokio::test]
+    async fn a_host_that_cannot_be_exposed_holds_nothing() {
+        let router = FakeRouter::start();
+        router.books().refuse_exposing = true;
+        let error = expose(&router.client, &[], Some("gw"), Masquerade::Everybody)
+            .await
+            .unwrap_err();
+        assert_eq!(error.to_string(), "there is no nft");
+        assert_eq!((router.held(), router.names()), (vec![], vec![]));
+
+        router.books().refuse_exposing = false;
+        let first = expose(&router.client, &[], None, Masquerade::Everybody)
+            .await
+            .unwrap();
+        router.books().refuse_names = true;
+        let both = ["net:default", "10.99.0.1/24"].map(|text| text.parse().unwrap());
+        expose(&router.client, &both, Some("gw"), Masquerade::Everybody)
+            .await
+            .unwrap_err();
+        assert_eq!((router.held(), router.exposed()), (first.clone(), first));
+    }
+}

@@ -1,0 +1,499 @@
+//! Attaching a container: addresses from the router, an interface on the bridge, names.
+//!
+//! ```text
+//!   find the container -> addresses -> binding -> interface -> names
+//!                            |                       |          |
+//!       on a failure, freed <-             removed <-  removed <-
+//! ```
+//! The binding (which MAC and addresses the interface will have) goes with the addresses.
+//! Ctrl-C while addresses are waited for, which may be long, counts as a failure.
+//!
+//! [`Target`] and [`AddressSpec`] are what people type; [`find`] turns the first into a [`Container`]. [`detach`],
+//! [`expose`], [`names`] and [`list`] are one command each.
+
+pub mod address;
+mod attachment;
+mod bandwidth;
+mod binding;
+pub mod detach;
+mod error;
+pub mod expose;
+pub mod find;
+mod ifname;
+pub mod list;
+pub mod names;
+pub(crate) mod obtain;
+mod relabel;
+pub mod target;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use weft_api::{CallError, Cidr, Client, restart};
+use weft_linux::netns::NetNs;
+use weft_wire::NetworkKey;
+
+use self::obtain::Obtained;
+use crate::{AddressSpec, Container, Target};
+
+pub(crate) use attachment::{Attachment, InterfaceRequest, Names, addresses_of, overlap, pairs};
+pub use bandwidth::bits;
+pub(crate) use binding::register_binding;
+pub use error::AttachError;
+pub(crate) use ifname::is_ifname;
+pub use ifname::{HOST_PREFIX, IFNAME, ifname};
+
+/// How a container is attached.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AttachOptions {
+    /// The name it gets; none = what Docker calls it.
+    pub name: Option<String>,
+    /// Whether to use its Docker names if no name is given.
+    pub own_names: bool,
+    /// Whether multicast goes over the network.
+    pub multicast_route: bool,
+    /// Whether it gets a name and a route to the resolver.
+    pub dns: bool,
+    /// How long to wait for addresses; none = until the caller gives up.
+    pub timeout: Option<Duration>,
+    /// The network it is put on.
+    pub network: NetworkKey,
+    /// Labels for policies to select on, in addition to Docker's; none = unchanged.
+    pub labels: BTreeMap<String, String>,
+    /// Rate limit in bits per second, for each direction; none = what its label says.
+    pub bandwidth: Option<u64>,
+}
+
+impl Default for AttachOptions {
+    fn default() -> Self {
+        Self {
+            name: None,
+            own_names: true,
+            multicast_route: true,
+            dns: true,
+            timeout: None,
+            network: NetworkKey::Default,
+            labels: BTreeMap::new(),
+            bandwidth: None,
+        }
+    }
+}
+
+/// The result of attaching.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attached {
+    /// The addresses asked for, in that order.
+    pub addresses: Vec<Cidr>,
+    /// The names registered.
+    pub names: Vec<String>,
+    /// Notes about anything unexpected.
+    pub notes: Vec<String>,
+}
+
+/// Puts a container on the network, or gives it further addresses.
+///
+/// # Errors
+/// See [`AttachError`]; partial changes are rolled back.
+pub async fn attach(
+    client: &Client,
+    target: &Target,
+    addresses: &[AddressSpec],
+    options: &AttachOptions,
+) -> Result<Attached, AttachError> {
+    let container = Container::find(target).await?;
+    attach_found(client, target, &container, addresses, options).await
+}
+
+/// Ensures that each requested subnet has a range, like Docker's `--subnet`: a subnet outside all ranges becomes a new
+/// one. Does nothing if address allocation is off.
+///
+/// # Errors
+/// Such a range cannot be created.
+pub async fn make_ranges(client: &Client, addresses: &[AddressSpec]) -> Result<(), CallError> {
+    let subnets = addresses.iter().filter_map(|spec| match spec {
+        AddressSpec::Subnet(subnet) => Some(*subnet),
+        AddressSpec::Exact(_) | AddressSpec::DefaultSubnet => None,
+    });
+    let subnets: Vec<Cidr> = subnets.collect();
+    if subnets.is_empty() || client.network().await?.pool.is_none() {
+        return Ok(());
+    }
+    for subnet in subnets {
+        match client.add_pool(subnet).await {
+            // A range lies inside of the subnet: addresses are taken from that.
+            Err(CallError::Refused { status: 409, .. }) | Ok(_) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Whether a container has an interface of Docker's plugin: those are numbered.
+pub(crate) async fn has_plugin_interface(ns: &NetNs) -> bool {
+    let views = weft_linux::attach::inspect(ns, IFNAME).await;
+    let is_numbered = |name: &str| name != IFNAME && !is_ifname(name);
+    views.is_ok_and(|views| views.iter().any(|view| is_numbered(&view.name)))
+}
+
+/// [`attach`] for a container that is found already; the target is what errors call it.
+///
+/// # Errors
+/// See [`AttachError`]; partial changes are rolled back.
+pub async fn attach_found(
+    client: &Client,
+    target: &Target,
+    container: &Container,
+    addresses: &[AddressSpec],
+    options: &AttachOptions,
+) -> Result<Attached, AttachError> {
+    let ns = foreign_namespace(target, container)?;
+    let held = Obtained::begin(client, &container.id);
+    let (network, held) = tokio::try_join!(client.network(), held)?;
+    if let (Some(name), None, true) = (&options.name, &network.domain, options.dns) {
+        return Err(AttachError::NoDns(name.clone()));
+    }
+    if !options.labels.is_empty() && has_plugin_interface(ns).await {
+        return Err(AttachError::LabelledByDocker(target.clone()));
+    }
+    let docker = container.docker.as_ref();
+    let given = || match docker.zip(network.domain.as_ref()) {
+        Some((docker, domain)) => names::of_container(docker, domain),
+        None => Vec::new(),
+    };
+    let names = match &options.name {
+        Some(name) => Names::Asked(name.clone()),
+        None if options.own_names => Names::Given(given()),
+        None => Names::AsBefore,
+    };
+    let wanted = InterfaceRequest {
+        container: &container.id,
+        ns,
+        ifname: ifname(&options.network),
+        network: options.network.clone(),
+        mac: None,
+        multicast_route: options.multicast_route,
+        dns: options.dns,
+        names,
+        timeout: options.timeout,
+        engine_labels: docker.map(|docker| docker.labels.clone()),
+        operator_labels: Some(options.labels.clone()).filter(|labels| !labels.is_empty()),
+        bandwidth: options.bandwidth,
+        reflect: false,
+    };
+    let selected = if options.labels.is_empty() {
+        relabel::Selected::default()
+    } else {
+        relabel::Selected::observe(client, ns).await
+    };
+    make_ranges(client, addresses).await?;
+    let mut attachment = Attachment::begin(client, wanted, held, network).await?;
+    let making = async {
+        attachment.obtain(addresses).await?;
+        attachment.make(Vec::new()).await
+    };
+    if let Err(error) = making.await {
+        attachment.undo().await;
+        return Err(error);
+    }
+    let former = attachment.former_labels.take().unwrap_or_default();
+    let notes = &mut attachment.notes;
+    notes.extend(relabel::lost_labels(target, &former, &options.labels));
+    notes.extend(selected.lost_policies(client, target).await);
+    if docker.is_some() {
+        // If this fails, the container is still reattached after a restart, but without these options.
+        let kept = kept(&attachment, options);
+        let _ = client.keep_attachment(&container.id, &kept).await;
+    }
+    Ok(Attached {
+        addresses: attachment.addresses().to_vec(),
+        names: attachment.names,
+        notes: attachment.notes,
+    })
+}
+
+/// What Docker does not know of a container that it may restart.
+fn kept(attachment: &Attachment<'_>, options: &AttachOptions) -> restart::Attachment {
+    let addresses = attachment.addresses().iter().map(|cidr| cidr.addr());
+    restart::Attachment {
+        addresses: addresses.collect(),
+        network: options.network.clone(),
+        multicast_route: options.multicast_route,
+        dns: options.dns,
+        bandwidth: options.bandwidth,
+    }
+}
+
+/// The namespace of a running container that is not the host itself.
+fn foreign_namespace<'a>(target: &Target, found: &'a Container) -> Result<&'a NetNs, AttachError> {
+    let not_running = || match target {
+        Target::NetNs(path) => AttachError::NoNamespace(path.clone()),
+        Target::Docker(_) | Target::Pid(_) => AttachError::NotRunning(target.clone()),
+    };
+    let ns = found.ns.as_ref().ok_or_else(not_running)?;
+    let own = NetNs::current().map_err(AttachError::Namespace)?;
+    if ns.is_same(&own) {
+        return Err(AttachError::HostNetwork(target.clone()));
+    }
+    Ok(ns)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{FakeRouter, Netns, cidr, container, on_a_host, on_interface};
+
+    fn specs(texts: &[&str]) -> Vec<AddressSpec> {
+        texts.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    fn named(name: Option<&str>) -> AttachOptions {
+        AttachOptions {
+            name: name.map(str::to_owned),
+            ..AttachOptions::default()
+        }
+    }
+
+    #[test]
+    fn a_container_gets_addresses_an_interface_and_a_name() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let Netns { ns, target, .. } = &container();
+            let wanted = specs(&["net:default", "10.99.0.5/24"]);
+            let options = named(Some("c1"));
+            let done = attach(&router.client, target, &wanted, &options).await;
+            let attached = done.unwrap();
+            assert_eq!(
+                attached.addresses,
+                [cidr("10.32.0.1/16"), cidr("10.99.0.5/24")]
+            );
+            assert_eq!(on_interface(ns).await.unwrap(), attached.addresses);
+            let [one, other] = ["10.32.0.1", "10.99.0.5"].map(|a| a.parse().unwrap());
+            assert_eq!(
+                router.names(),
+                [("c1".to_owned(), one), ("c1".to_owned(), other)]
+            );
+            let interface = &weft_linux::attach::inspect(ns, IFNAME).await.unwrap()[0];
+            let [binding] = &router.bindings()[..] else {
+                panic!("{:?}", router.bindings());
+            };
+            assert_eq!(
+                (binding.mac, &binding.addresses[..]),
+                (interface.mac, &[one, other][..])
+            );
+            assert!(
+                weft_linux::Netlink::new()
+                    .unwrap()
+                    .exists(&binding.port)
+                    .await
+                    .unwrap()
+            );
+            let again = attach(&router.client, target, &wanted, &options).await;
+            assert_eq!(again.unwrap(), attached);
+            assert_eq!(router.bindings(), std::slice::from_ref(binding));
+        });
+    }
+
+    #[test]
+    fn a_container_is_attached_though_the_router_takes_no_binding() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            router.books().refuse_bindings = true;
+            let Netns { ns, target, .. } = &container();
+            let done = attach(&router.client, target, &[], &named(None)).await;
+            let note = "other hosts do not know its MAC until it sends something: that is too much";
+            assert_eq!(done.unwrap().notes, [note]);
+            assert!(on_interface(ns).await.is_some());
+        });
+    }
+
+    #[test]
+    fn a_name_that_is_refused_undoes_all() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            router.books().refuse_names = true;
+            let Netns { ns, target, .. } = &container();
+            let done = attach(&router.client, target, &[], &named(Some("c_1"))).await;
+            let error = done.unwrap_err().to_string();
+            assert_eq!(error, "the name c_1 is not registered: that is no name");
+            assert_eq!(router.bindings(), []);
+            assert_eq!((router.held(), on_interface(ns).await), (vec![], None));
+        });
+    }
+
+    #[test]
+    fn a_chosen_name_replaces_those_from_before_a_stop_and_no_others() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let Netns { target, .. } = &container();
+            let names = || {
+                let names = router.names().into_iter().map(|(name, _)| name);
+                names.collect::<Vec<_>>()
+            };
+            let attach_as = async |name: &str| {
+                let done = attach(&router.client, target, &[], &named(Some(name))).await;
+                done.unwrap();
+            };
+            attach_as("blue").await;
+            let id = router.bindings()[0].container.clone();
+            let all = restart::SuspendNames::default();
+            router.client.suspend_names(&id, &all).await.unwrap();
+            assert!(names().is_empty());
+            attach_as("green").await;
+            assert_eq!(names(), ["green"]);
+            attach_as("red").await;
+            assert_eq!(names(), ["green", "red"]);
+        });
+    }
+
+    #[test]
+    fn a_missing_bridge_undoes_all() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            router.books().network.bridge = "other".to_owned();
+            let Netns { ns, target, .. } = &container();
+            let done = attach(&router.client, target, &[], &named(None)).await;
+            assert!(matches!(done, Err(AttachError::Interface(_))), "{done:?}");
+            assert_eq!((router.held(), on_interface(ns).await), (vec![], None));
+        });
+    }
+
+    #[test]
+    fn a_claim_that_is_refused_gives_back_what_was_got_before_it() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            router.books().refuse_claims = true;
+            let Netns { ns, target, .. } = &container();
+            let wanted = specs(&["net:default", "10.32.7.7/16"]);
+            let done = attach(&router.client, target, &wanted, &named(None)).await;
+            assert_eq!(
+                done.unwrap_err().to_string(),
+                "ip:10.32.7.7/16: host2 owns it"
+            );
+            assert_eq!((router.held(), on_interface(ns).await), (vec![], None));
+        });
+    }
+
+    #[test]
+    fn undoing_a_second_attach_leaves_the_first() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let Netns { ns, target, .. } = &container();
+            let first = attach(&router.client, target, &[], &named(Some("c1"))).await;
+            let first = first.unwrap().addresses;
+            router.books().refuse_names = true;
+            let wanted = specs(&["net:default", "net:10.40.0.0/24"]);
+            let done = attach(&router.client, target, &wanted, &named(Some("c2"))).await;
+            assert!(matches!(done, Err(AttachError::Name { .. })), "{done:?}");
+            assert_eq!(router.held(), first);
+            assert_eq!(on_interface(ns).await, Some(first));
+            assert_eq!(router.names().len(), 1);
+        });
+    }
+
+    #[test]
+    fn undoing_leaves_an_address_that_the_interface_had_without_the_router() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let Netns { ns, target, .. } = &container();
+            let wanted = specs(&["10.32.7.7/16"]);
+            let first = attach(&router.client, target, &wanted, &named(None)).await;
+            // As after a migration from Weave Net, or a reset.
+            let other = FakeRouter::start();
+            other.books().network.bridge = "other".to_owned();
+            let done = attach(&other.client, target, &wanted, &named(None)).await;
+            assert!(matches!(done, Err(AttachError::Interface(_))), "{done:?}");
+            assert_eq!(other.held(), []);
+            assert_eq!(on_interface(ns).await, Some(first.unwrap().addresses));
+        });
+    }
+
+    #[test]
+    fn a_foreign_interface_of_our_name_is_left_alone() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let Netns { ns, target, .. } = &container();
+            let links = weft_linux::Netlink::new().unwrap();
+            links.add_veth("theirs", IFNAME).await.unwrap();
+            links.add_bridge("docker0").await.unwrap();
+            links.set_master("theirs", "docker0").await.unwrap();
+            links.set_ns(IFNAME, ns).await.unwrap();
+            let done = attach(&router.client, target, &[], &named(None)).await;
+            assert!(matches!(done, Err(AttachError::Interface(_))), "{done:?}");
+            assert_eq!(
+                (router.held(), on_interface(ns).await),
+                (vec![], Some(vec![]))
+            );
+        });
+    }
+
+    #[test]
+    fn the_host_itself_is_not_attached() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let target: Target = "netns:/proc/thread-self/ns/net".parse().unwrap();
+            let done = attach(&router.client, &target, &[], &named(None)).await;
+            let error = done.unwrap_err().to_string();
+            assert!(error.contains("weft expose"), "{error}");
+            let gone: Target = "netns:none-such".parse().unwrap();
+            let done = attach(&router.client, &gone, &[], &named(None)).await;
+            assert!(matches!(done, Err(AttachError::NoNamespace(_))), "{done:?}");
+        });
+    }
+
+    #[test]
+    fn what_is_switched_off_is_said() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            router.books().network.pool = None;
+            router.books().network.domain = None;
+            let Netns { target, .. } = &container();
+            let done = attach(&router.client, target, &[], &named(None)).await;
+            let error = done.unwrap_err().to_string();
+            assert!(
+                error.contains("address allocation is switched off"),
+                "{error}"
+            );
+            let done = attach(&router.client, target, &[], &named(Some("c1"))).await;
+            assert!(matches!(done, Err(AttachError::NoDns(_))), "{done:?}");
+        });
+    }
+
+    #[test]
+    fn a_container_is_on_two_networks_unless_they_have_one_subnet() {
+        on_a_host(|| async {
+            let links = weft_linux::Netlink::new().unwrap();
+            links.add_bridge("weft-other").await.unwrap();
+            let router = FakeRouter::start();
+            let Netns { ns, target, .. } = &container();
+            let on_blue = AttachOptions {
+                network: NetworkKey::named("blue").unwrap(),
+                ..AttachOptions::default()
+            };
+            attach(&router.client, target, &[], &named(None))
+                .await
+                .unwrap();
+            let same = specs(&["10.32.7.7/16"]);
+            let refused = attach(&router.client, target, &same, &on_blue).await;
+            let said = refused.unwrap_err().to_string();
+            assert!(
+                said.contains("interface ethwe on another network"),
+                "{said}"
+            );
+            assert_eq!((router.held().len(), router.books().users.len()), (1, 0));
+
+            let apart = specs(&["10.50.0.7/16"]);
+            attach(&router.client, target, &apart, &on_blue)
+                .await
+                .unwrap();
+            let views = weft_linux::attach::inspect(ns, IFNAME).await.unwrap();
+            let names: Vec<_> = views.iter().map(|view| &*view.name).collect();
+            assert_eq!(names, ["ethwe", "ethwe-blue"]);
+            assert_eq!(router.books().users.len(), 1);
+
+            let taken = crate::attach::detach::detach(&router.client, target, &apart).await;
+            assert_eq!(taken.unwrap(), [cidr("10.50.0.7/16")]);
+            assert_eq!(router.books().users.len(), 0);
+            assert_eq!(on_interface(ns).await.unwrap().len(), 1);
+        });
+    }
+}

@@ -1,0 +1,80 @@
+//! Adopts containers on Docker networks that used Weave Net's driver, which this plugin replaces when it runs under
+//! that name.
+
+use weft_api::{Cidr, Client};
+use weft_linux::Netlink;
+use weft_wire::NetworkKey;
+
+use super::ipam::Holder;
+use super::link::Ends;
+use super::{HOLDER_PREFIX, PluginError, driver};
+use crate::attach::{HOST_PREFIX, register_binding};
+use crate::docker::RunningEndpoint;
+
+/// What the host's ends began with; the rest is as with ours.
+const THEIR_PREFIX: &str = "vethwl";
+
+/// Takes one over; whether its interface is there.
+pub(crate) async fn adopt_endpoint(
+    router: &Client,
+    endpoint: &RunningEndpoint,
+) -> Result<bool, PluginError> {
+    let links = Netlink::new()?;
+    let Ends { host, .. } = Ends::of(&endpoint.id)?;
+    let before = host.replacen(HOST_PREFIX, THEIR_PREFIX, 1);
+    if !links.exists(&before).await? {
+        return Ok(false);
+    }
+    for cidr in &endpoint.addresses {
+        let holder = Holder::new(router, HOLDER_PREFIX)?;
+        router.claim(&holder.id, *cidr).await?;
+        holder.keep();
+    }
+    links.rename(&before, &host).await?;
+    let addresses: Vec<String> = endpoint.addresses.iter().map(Cidr::to_string).collect();
+    let note = format!("{} {}", endpoint.sandbox, addresses.join(" "));
+    links.set_note(&host, &note).await?;
+    let (id, mac) = (&endpoint.id, endpoint.mac);
+    let binding = driver::binding(id, NetworkKey::Default, mac, &host, &endpoint.addresses)?;
+    // Others learn where it is from what it sends, if not from this.
+    let _ = register_binding(router, &binding).await;
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::docker::adopt::adopt;
+    use crate::testing::{ENDPOINT, FakeDocker, FakeRouter, cidr, on_a_host};
+
+    const ID: &str = "4ca3a1b0d9f2";
+
+    #[test]
+    fn an_endpoint_of_weave_nets_is_one_of_ours_afterwards() {
+        on_a_host(|| async {
+            let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+            let links = Netlink::new().unwrap();
+            links.add_veth("vethwlcb91aa370", "ethwe0").await.unwrap();
+            links.set_master("vethwlcb91aa370", "weft").await.unwrap();
+            links.set_up("vethwlcb91aa370").await.unwrap();
+            docker.put(ID, "c1", true, "");
+            let end = json!({
+                "EndpointID": ENDPOINT, "IPAddress": "10.32.0.9", "IPPrefixLen": 16, "MacAddress": "02:00:00:00:00:09",
+            });
+            let settings =
+                json!({ "SandboxKey": "/run/docker/netns/c", "Networks": { "weave": end } });
+            docker.contents().containers.get_mut(ID).unwrap()["NetworkSettings"] = settings;
+            let api = docker.open().await;
+            for expected in [&["c1"][..], &[]] {
+                let adopted = adopt(&router.client, &api).await.unwrap();
+                assert_eq!(adopted.containers, expected, "{adopted:?}");
+            }
+            assert_eq!(router.held(), [cidr("10.32.0.9/16")]);
+            assert_eq!(router.bindings()[0].port, "weftplcb91aa370");
+            let note = links.note("weftplcb91aa370").await.unwrap();
+            assert_eq!(note.as_deref(), Some("/run/docker/netns/c 10.32.0.9/16"));
+        });
+    }
+}

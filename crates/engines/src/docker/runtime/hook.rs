@@ -1,0 +1,309 @@
+//! `weft hook`: what runc runs before a container's first process and after its last.
+//!
+//! `attach` attaches the container with the same code as `weft attach`. If it fails or times out, the container does
+//! not start and Docker shows the reason from standard error. Only if no router is running does it start anyway, to be
+//! attached later ([`late`]). `free` removes the names, and also the addresses if the container will not start again; a
+//! stopped container keeps its address for its next start.
+//!
+//! Invariant: a hook always terminates, whatever the router, other peers or Docker do.
+
+use std::ffi::OsString;
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use weft_api::restart::SuspendNames;
+use weft_api::{Client, ContainerId, routes};
+
+use super::attach_at_start::{State, attach_container, call, is_absence};
+use super::bundle::{ATTACH, Bundle, FREE};
+use super::late;
+use super::record::Record;
+use crate::attach::names::of_container;
+use crate::calls::{hint, unless_refused};
+
+/// Runs a hook; the arguments are which, and the router's socket if it is not the usual one.
+pub fn run(arguments: &[OsString]) -> ExitCode {
+    match try_run(arguments) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // What the router says can be done about it.
+            let hint = call(&error).map(hint);
+            let _ = writeln!(io::stderr(), "weft: {error}{}", hint.unwrap_or_default());
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn try_run(arguments: &[OsString]) -> anyhow::Result<()> {
+    let mut arguments = arguments.iter();
+    let which = arguments.next().and_then(|word| word.to_str());
+    let socket = arguments
+        .next()
+        .map_or(Path::new(routes::DEFAULT_SOCKET), Path::new);
+    let client = Client::new(socket);
+    let runtime = weft_linux::executor::new().map_err(|error| anyhow!("cannot start: {error}"))?;
+    match which {
+        Some(ATTACH) => runtime.block_on(attach(&client, state()?)),
+        Some(FREE) => runtime.block_on(free(&client, state()?)),
+        Some(LATE) => {
+            runtime.block_on(late::attach_all(&client));
+            Ok(())
+        }
+        Some(_) | None => {
+            bail!("a hook is called by runc, as `weft hook attach` or `weft hook free`")
+        }
+    }
+}
+
+fn state() -> anyhow::Result<State> {
+    let mut text = Vec::new();
+    let read = io::stdin().take(MAX_STATE).read_to_end(&mut text);
+    read.map_err(|error| {
+        anyhow!("cannot read the container's state from standard input: {error}")
+    })?;
+    serde_json::from_slice(&text).map_err(|error| {
+        anyhow!("the container's state on standard input is not what the OCI runtime specification says: {error}")
+    })
+}
+
+async fn attach(client: &Client, state: State) -> anyhow::Result<()> {
+    let timeout = match late::is_router_near(client.socket()) {
+        true => ABSENCE,
+        false => Duration::ZERO,
+    };
+    match attach_container(client, &state, timeout).await {
+        Err(absent) if is_absence(&absent) => {
+            late::leave(client.socket(), &state).map_err(|error| {
+                let text = format!("{absent}, and the container cannot wait for it: {error}");
+                absent.context(text)
+            })
+        }
+        done => done,
+    }
+}
+
+async fn free(client: &Client, state: State) -> anyhow::Result<()> {
+    late::forget(client.socket(), &state.id);
+    let bundle = Bundle::open(&state.bundle).ok();
+    let record = Record::of(bundle.as_ref(), &state.id);
+    let container = ContainerId::new(&state.id)?;
+    let domain = client.network().await?.domain;
+    let of_engine = { record.as_ref().zip(domain) }
+        .map(|(record, domain)| of_container(&record.names, &domain));
+    let names = SuspendNames {
+        of_engine: of_engine.unwrap_or_default(),
+    };
+    unless_refused(client.suspend_names(&container, &names).await)?;
+    unless_refused(client.unbind(&container).await)?;
+    // If the engine keeps no record of a container, no later event will report its removal.
+    if record.is_none_or(|record| record.auto_remove) {
+        client.free_all(&container).await?;
+    }
+    Ok(())
+}
+
+/// How long to wait for a router: a restart takes a second or two.
+const ABSENCE: Duration = Duration::from_secs(5);
+/// The word for what the router has done about containers that started without it.
+const LATE: &str = "late";
+/// Maximum size of a state in bytes, ample even with annotations.
+const MAX_STATE: u64 = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use serde_json::json;
+    use weft_api::CallError;
+    use weft_api::types::AddName;
+
+    use super::super::attach_at_start::{before_start, wait_for_router};
+    use super::super::files::{HOSTS, RESOLV_CONF};
+    use super::*;
+    use crate::testing::{FakeRouter, Sleeper, cidr, container, on_a_host, on_interface};
+
+    const ID: &str = "1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
+
+    /// A container of Docker's that is being created: its directory with what dockerd writes there,
+    /// which is its bundle too.
+    fn docker_container(auto_remove: bool, env: &[&str]) -> tempfile::TempDir {
+        let dir = tempfile::TempDir::new().unwrap();
+        let own = dir.path().join(ID);
+        fs::create_dir(&own).unwrap();
+        let write = |name: &str, text: String| fs::write(own.join(name), text).unwrap();
+        let config = json!({ "Name": "/app01", "Config": { "Hostname": &ID[..12] } });
+        write("config.v2.json", config.to_string());
+        write(
+            "hostconfig.json",
+            json!({ "AutoRemove": auto_remove }).to_string(),
+        );
+        write("resolv.conf", "nameserver 192.0.2.1\n".to_owned());
+        write("hosts", String::new());
+        let mount = json!({ "destination": RESOLV_CONF, "source": own.join("resolv.conf") });
+        let hosts = json!({ "destination": HOSTS, "source": own.join("hosts") });
+        let bundle = json!({
+            "process": { "env": env }, "hostname": &ID[..12], "mounts": [mount, hosts],
+            "linux": { "namespaces": [{ "type": "network" }] },
+        });
+        write("config.json", bundle.to_string());
+        dir
+    }
+
+    fn state(dir: &tempfile::TempDir, pid: Option<u32>) -> State {
+        State {
+            id: ID.to_owned(),
+            pid,
+            bundle: dir.path().join(ID),
+        }
+    }
+
+    #[test]
+    fn a_container_is_attached_before_it_starts_and_freed_when_it_is_gone() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let ns = container().ns;
+            let process = Sleeper::in_namespace(&ns);
+            let dir = docker_container(true, &["WEFT_CIDR=net:default 10.99.0.5/24"]);
+            let pid = Some(process.id());
+            attach(&router.client, state(&dir, pid)).await.unwrap();
+            let both = vec![cidr("10.32.0.1/16"), cidr("10.99.0.5/24")];
+            assert_eq!(on_interface(&ns).await, Some(both));
+            let names: Vec<String> = router.names().into_iter().map(|(name, _)| name).collect();
+            assert_eq!(names, ["app01.weft.local", "app01.weft.local"]);
+            let resolv_conf = fs::read_to_string(dir.path().join(ID).join("resolv.conf")).unwrap();
+            assert_eq!(resolv_conf, "search weft.local\nnameserver 169.254.67.83\n");
+            let hosts = dir.path().join(ID).join("hosts");
+            let named = format!("10.32.0.1\t{0}\n10.99.0.5\t{0}\n", &ID[..12]);
+            assert_eq!(fs::read_to_string(&hosts).unwrap(), named);
+            fs::write(&hosts, "").unwrap();
+            before_start(&dir.path().join(ID), ID);
+            assert_eq!(fs::read_to_string(&hosts).unwrap(), named);
+            free(&router.client, state(&dir, None)).await.unwrap();
+            assert_eq!((router.held(), router.names()), (vec![], vec![]));
+        });
+    }
+
+    #[test]
+    fn a_container_that_stays_keeps_its_address_but_not_its_name() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let ns = container().ns;
+            let process = Sleeper::in_namespace(&ns);
+            let dir = docker_container(false, &[]);
+            let pid = Some(process.id());
+            attach(&router.client, state(&dir, pid)).await.unwrap();
+            free(&router.client, state(&dir, None)).await.unwrap();
+            assert_eq!(router.held(), [cidr("10.32.0.1/16")]);
+            assert_eq!((router.names(), router.bindings()), (vec![], vec![]));
+            attach(&router.client, state(&dir, pid)).await.unwrap();
+            assert_eq!(router.held(), [cidr("10.32.0.1/16")]);
+            // A name that people gave it comes back, and one that Docker gave it only if it still does.
+            let name = AddName {
+                name: "chosen.weft.local".to_owned(),
+                container: ContainerId::new(ID).unwrap(),
+                addr: [10, 32, 0, 1].into(),
+            };
+            router.client.add_name(&name).await.unwrap();
+            free(&router.client, state(&dir, None)).await.unwrap();
+            assert_eq!(router.names(), []);
+            let config = json!({ "Name": "/app02", "Config": { "Hostname": &ID[..12] } });
+            let file = dir.path().join(ID).join("config.v2.json");
+            fs::write(file, config.to_string()).unwrap();
+            attach(&router.client, state(&dir, pid)).await.unwrap();
+            let names: Vec<String> = router.names().into_iter().map(|(name, _)| name).collect();
+            assert_eq!(names, ["app02.weft.local", "chosen.weft.local"]);
+        });
+    }
+
+    #[test]
+    fn a_container_on_a_plugin_network_is_left_as_it_is() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let ns = container().ns;
+            let links = weft_linux::Netlink::new().unwrap();
+            links.add_veth("theirs", "ethwe0").await.unwrap();
+            links.set_ns("ethwe0", &ns).await.unwrap();
+            let process = Sleeper::in_namespace(&ns);
+            let dir = docker_container(false, &[]);
+            attach(&router.client, state(&dir, Some(process.id())))
+                .await
+                .unwrap();
+            assert_eq!(router.held(), []);
+        });
+    }
+
+    #[test]
+    fn a_container_that_docker_will_put_on_a_plugins_network_is_left_to_it() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let user = ContainerId::new("docker-network:e4cd").unwrap();
+            router
+                .books()
+                .users
+                .insert((user, weft_wire::NetworkKey::Default), true);
+            let ns = container().ns;
+            let process = Sleeper::in_namespace(&ns);
+            let dir = docker_container(false, &[]);
+            let networks = json!({ "wn": { "NetworkID": "e4cd" } });
+            let config = json!({ "Name": "/app01", "Config": {}, "NetworkSettings": { "Networks": networks } });
+            fs::write(
+                dir.path().join(ID).join("config.v2.json"),
+                config.to_string(),
+            )
+            .unwrap();
+            let pid = Some(process.id());
+            attach(&router.client, state(&dir, pid)).await.unwrap();
+            assert_eq!((router.held(), on_interface(&ns).await), (vec![], None));
+        });
+    }
+
+    #[test]
+    fn wrong_addresses_are_said_with_the_variable_they_are_in() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let ns = container().ns;
+            let process = Sleeper::in_namespace(&ns);
+            let dir = docker_container(false, &["WEFT_CIDR=10.32.0.1"]);
+            let done = attach(&router.client, state(&dir, Some(process.id()))).await;
+            let error = done.unwrap_err().to_string();
+            assert!(
+                error.starts_with("WEFT_CIDR: 10.32.0.1 has no prefix length"),
+                "{error}"
+            );
+        });
+    }
+
+    #[test]
+    fn a_container_that_started_without_a_router_is_attached_later() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let ns = container().ns;
+            let process = Sleeper::in_namespace(&ns);
+            let dir = docker_container(false, &[]);
+            let away = Client::new(dir.path().join("run").join("weft.sock"));
+            let state = state(&dir, Some(process.id()));
+            attach(&away, state.clone()).await.unwrap();
+            assert!(late::is_any_left(away.socket()));
+            assert_eq!(on_interface(&ns).await, None);
+            late::leave(router.client.socket(), &state).unwrap();
+            late::attach_all(&router.client).await;
+            assert_eq!(on_interface(&ns).await, Some(vec![cidr("10.32.0.1/16")]));
+            assert!(!late::is_any_left(router.client.socket()));
+            drop(process);
+            late::forget_all(away.socket());
+            assert!(!late::is_any_left(away.socket()));
+        });
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_router_that_is_away_is_waited_for_a_while() {
+        let absent = Client::new("/nonexistent/weft.sock");
+        let error = wait_for_router(ABSENCE, || absent.network())
+            .await
+            .unwrap_err();
+        assert!(matches!(error, CallError::NotRunning { .. }), "{error}");
+    }
+}

@@ -1,0 +1,144 @@
+//! The runtime's replacement after weft is removed: a script that just runs runc.
+//!
+//! Docker starts a container with the runtime it was created with, and cannot start it if that is missing.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::RUNTIMES;
+use super::file::File;
+use crate::cannot;
+use crate::cni::setup::replace;
+use crate::docker::proxy::RUNTIME;
+use crate::docker::runtime::NAME;
+
+/// Where dockerd finds the runtime: as its configuration says, or beside the program.
+pub fn place(config: &Path, program: &Path) -> PathBuf {
+    let json = File::open(config).ok().and_then(|file| file.json);
+    let named = json.and_then(|json| {
+        let path = json.get(RUNTIMES)?.get(RUNTIME)?.get("path")?.as_str()?;
+        Some(PathBuf::from(path))
+    });
+    { named.filter(|path| path.is_absolute()) }.unwrap_or_else(|| program.with_file_name(NAME))
+}
+
+/// Puts the script in the place of this program, if that is the runtime there or nothing is.
+///
+/// # Errors
+/// The script cannot be written.
+pub fn leave(place: &Path, program: &Path) -> anyhow::Result<()> {
+    // Where there was no set-up, there is no link either.
+    let leads_nowhere = fs::metadata(place).is_err() && fs::symlink_metadata(place).is_ok();
+    if !leads_to(place, program) && !leads_nowhere {
+        return Ok(());
+    }
+    let written = replace(place, 0o755, |file| file.write_all(SCRIPT.as_bytes()));
+    written.map_err(cannot("write", place))
+}
+
+/// Takes the link to this program away from there, which would lead nowhere.
+///
+/// # Errors
+/// It cannot be deleted.
+pub fn unlink(place: &Path, program: &Path) -> anyhow::Result<()> {
+    let is_link = fs::symlink_metadata(place).is_ok_and(|found| found.is_symlink());
+    match is_link && leads_to(place, program) {
+        true => fs::remove_file(place).map_err(cannot("delete", place)),
+        false => Ok(()),
+    }
+}
+
+/// Whether a file is the script, with which containers start without this program.
+pub fn is_script(path: &Path) -> bool {
+    let mut text = String::new();
+    let begin = fs::File::open(path).map(|file| file.take(FIRST_LINES.len() as u64));
+    begin.is_ok_and(|mut begin| begin.read_to_string(&mut text).is_ok()) && text == FIRST_LINES
+}
+
+fn leads_to(link: &Path, program: &Path) -> bool {
+    let file = |path| fs::metadata(path).map(|found| (found.dev(), found.ino()));
+    matches!((file(link), file(program)), (Ok(link), Ok(program)) if link == program)
+}
+
+/// By which the script is known.
+const FIRST_LINES: &str = "#!/bin/sh\n# Left by weft when it was removed.\n";
+/// It deletes twice if need be: a container that ran when weft was removed has a hook which calls weft. Without it `runc
+/// delete` of some releases fails, though it has deleted everything. The second time it says that the container does not
+/// exist, which is what containerd wants to hear.
+const SCRIPT: &str = r#"#!/bin/sh
+# Left by weft when it was removed.
+#
+# Docker starts a container with the runtime that it was made with, and some were made with weft's. For them this is
+# runc alone. When they are gone, delete this file, and "weft" among the "runtimes" in /etc/docker/daemon.json.
+PATH=${PATH:+$PATH:}/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin
+export PATH
+runc=${WEFT_RUNC:-runc}
+case " $* " in
+*" delete "*) "$runc" "$@" && exit ;;
+esac
+exec "$runc" "$@"
+"#;
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+    use std::process::Command;
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_runtime_works_on_when_the_program_is_gone_and_is_replaced_when_it_is_back() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let [program, config] = ["weft", "daemon.json"].map(|name| dir.path().join(name));
+        fs::write(&program, "").unwrap();
+        assert_eq!(place(&config, &program), dir.path().join(NAME));
+        leave(&dir.path().join(NAME), &program).unwrap();
+        let link = super::super::link(&program).unwrap();
+        assert!(!is_script(&link));
+        leave(&link, &program).unwrap();
+        fs::remove_file(&program).unwrap();
+        assert_eq!(fs::metadata(&link).unwrap().mode() & 0o777, 0o755);
+        let call = |runc: &str, words: &[&str]| {
+            let mut command = Command::new("sh");
+            command.arg(&link).args(words).env("WEFT_RUNC", runc);
+            let done = command.output().unwrap();
+            let said = [done.stdout, done.stderr].concat();
+            (done.status.success(), String::from_utf8(said).unwrap())
+        };
+        let create = call("echo", &["create", "--bundle", "/a b", "c1"]);
+        assert_eq!(create, (true, "create --bundle /a b c1\n".to_owned()));
+        // It fails for want of such a file.
+        let (deleted, said) = call("sh", &["delete", "c1"]);
+        assert!(!deleted && said.lines().count() == 2, "{said}");
+
+        fs::write(&program, "").unwrap();
+        assert!(is_script(&link));
+        assert_eq!(super::super::link(&program).unwrap(), link);
+        assert!(!is_script(&link));
+        unlink(&link, &program).unwrap();
+        assert!(fs::symlink_metadata(&link).is_err());
+    }
+
+    #[test]
+    fn the_script_is_where_dockerd_looks_and_another_program_stays() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let [program, config, other] =
+            ["weft", "daemon.json", "other-runc"].map(|name| dir.path().join(name));
+        fs::write(&program, "").unwrap();
+        let named = json!({ "runtimes": { "weft": { "path": other } } });
+        fs::write(&config, named.to_string()).unwrap();
+        fs::write(&other, "another").unwrap();
+        assert_eq!(place(&config, &program), other);
+        leave(&other, &program).unwrap();
+        unlink(&other, &program).unwrap();
+        assert_eq!(fs::read(&other).unwrap(), b"another");
+        fs::remove_file(&other).unwrap();
+        symlink("/nonexistent", &other).unwrap();
+        leave(&other, &program).unwrap();
+        assert!(is_script(&other));
+    }
+}

@@ -1,0 +1,404 @@
+//! A Docker that says what a test wants, against a router that keeps books.
+
+use serde_json::json;
+use tokio::sync::mpsc;
+use weft_api::service::HEALTH_LABEL;
+use weft_api::types::{AddName, Bind};
+use weft_linux::netns::NetNs;
+use weft_wire::NetworkKey;
+
+use super::*;
+use crate::Target;
+use crate::attach::find::by_docker;
+use crate::attach::{AttachOptions, attach_found};
+use crate::docker::ENDPOINT_PREFIX;
+use crate::docker::driver::host_end;
+use crate::testing::{ENDPOINT, FakeDocker, FakeRouter, Sleeper, cidr, container, on_a_host};
+
+const WEB: &str = "1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
+const DB: &str = "2f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
+
+/// The interface of an endpoint or of an attached container, as far as the host sees it.
+async fn interface(name: &str, note: &str) {
+    let links = Netlink::new().unwrap();
+    links.add_veth(name, "other").await.unwrap();
+    links.set_note(name, note).await.unwrap();
+}
+
+fn id(text: &str) -> ContainerId {
+    ContainerId::new(text).unwrap()
+}
+
+/// Looks, and looks again when what was amiss then is amiss for good.
+async fn look_twice(watch: &mut Watch, docker: &Docker) {
+    watch.look(docker).await.unwrap();
+    tokio::time::pause();
+    tokio::time::advance(SETTLE_DELAY).await;
+    tokio::time::resume();
+    watch.look(docker).await.unwrap();
+}
+
+#[test]
+fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
+    on_a_host(|| async {
+        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let mut watch = Watch::new(router.client.clone());
+        docker.put(WEB, "web", true, "10.32.0.7");
+        let api = docker.open().await;
+        // Its network is another driver's: there is no interface of ours.
+        watch.look(&api).await.unwrap();
+        assert_eq!(router.names(), []);
+        interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
+        for _ in 0..2 {
+            watch.look(&api).await.unwrap();
+            let addr = IpAddr::from([10, 32, 0, 7]);
+            let both = ["web.weft.local", "www.weft.local"].map(|name| (name.to_owned(), addr));
+            assert_eq!(router.names(), both);
+            // An alias on another network is nobody's here, and a pause is not the end.
+            let mut contents = docker.contents();
+            let container = contents.containers.get_mut(WEB).unwrap();
+            container["NetworkSettings"]["Networks"]["own"] = json!({
+                "EndpointID": "2b91aa3708f1", "IPAddress": "172.18.0.2", "Aliases": ["private"] });
+            container["State"] = "paused".into();
+        }
+        docker.put(WEB, "store", true, "10.32.0.7");
+        watch.look(&api).await.unwrap();
+        let names: BTreeSet<_> = router.names().into_iter().map(|(name, _)| name).collect();
+        assert_eq!(
+            names,
+            ["store.weft.local", "www.weft.local"]
+                .map(str::to_owned)
+                .into()
+        );
+        docker.put(WEB, "store", false, "");
+        watch.look(&api).await.unwrap();
+        assert_eq!(router.names(), []);
+    });
+}
+
+#[test]
+fn a_project_has_the_names_of_a_container_as_long_as_that_exists() {
+    on_a_host(|| async {
+        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let mut watch = Watch::new(router.client.clone());
+        let api = docker.open().await;
+        let put = |running, address| {
+            docker.put(DB, "shop-db-1", running, address);
+            let labels =
+                json!({ "com.docker.compose.project": "shop", "com.docker.compose.service": "db" });
+            let mut contents = docker.contents();
+            let container = contents.containers.get_mut(DB).unwrap();
+            container["Config"]["Labels"] = labels.clone();
+            container["Labels"] = labels;
+        };
+        let mut names = async || {
+            look_twice(&mut watch, &api).await;
+            let names = router.names().into_iter();
+            let names = names.map(|(name, _)| name.replace(".weft.local", ""));
+            Vec::from_iter(names.collect::<BTreeSet<_>>()).join(" ")
+        };
+        put(false, "");
+        assert_eq!(names().await, "shop.db._compose");
+        put(true, "10.32.0.7");
+        interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
+        assert_eq!(
+            names().await,
+            "db db.shop shop-db-1 shop.db._compose shop.www._compose www www.shop"
+        );
+        put(false, "");
+        assert_eq!(names().await, "shop.db._compose shop.www._compose");
+        docker.remove(DB);
+        assert_eq!(names().await, "");
+    });
+}
+
+#[test]
+fn the_router_hears_what_a_health_check_says_when_that_changes() {
+    on_a_host(|| async {
+        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let mut watch = Watch::new(router.client.clone());
+        docker.put(WEB, "web", true, "10.32.0.7");
+        interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
+        let api = docker.open().await;
+        watch.look(&api).await.unwrap();
+        assert_eq!(router.books().labels, BTreeMap::new());
+        let endpoint = id(&format!("{ENDPOINT_PREFIX}{ENDPOINT}"));
+        for health in ["starting", "healthy", "unhealthy"] {
+            docker.set_health(WEB, health);
+            watch.look(&api).await.unwrap();
+            let told = std::mem::take(&mut router.books().labels);
+            let labels = [(HEALTH_LABEL.to_owned(), health.to_owned())].into();
+            assert_eq!(told, [(endpoint.clone(), labels)].into());
+            watch.look(&api).await.unwrap();
+            assert_eq!(router.books().labels, BTreeMap::new());
+        }
+    });
+}
+
+#[test]
+fn what_a_container_had_that_is_gone_is_taken_back_at_the_second_look() {
+    on_a_host(|| async {
+        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let mut watch = Watch::new(router.client.clone());
+        docker.put(WEB, "web", false, "");
+        docker.put(DB, "db", false, "");
+        let name = |label: &str, holder: &str, last| AddName {
+            name: format!("{label}.weft.local"),
+            container: id(holder),
+            addr: [10, 32, 0, last].into(),
+        };
+        for (holder, address) in [
+            (WEB, "10.32.0.1/16"),
+            (DB, "10.32.0.2/16"),
+            ("pid-7-7", "10.32.0.3/16"),
+        ] {
+            router
+                .client
+                .claim(&id(holder), cidr(address))
+                .await
+                .unwrap();
+        }
+        for record in [
+            name("web", WEB, 1),
+            name("db", DB, 2),
+            name("p", "pid-7-7", 3),
+        ] {
+            router.client.add_name(&record).await.unwrap();
+        }
+        docker.remove(DB);
+        let api = docker.open().await;
+        watch.look(&api).await.unwrap();
+        assert_eq!((router.names().len(), router.held().len()), (3, 3));
+        look_twice(&mut watch, &api).await;
+        // The one that is stopped keeps its address.
+        let names: Vec<_> = router.names().into_iter().map(|(name, _)| name).collect();
+        assert_eq!(names, ["p.weft.local"]);
+        assert_eq!(router.held(), [cidr("10.32.0.1/16"), cidr("10.32.0.3/16")]);
+    });
+}
+
+#[test]
+fn a_container_that_docker_does_not_know_but_has_an_interface_is_somebody_elses() {
+    on_a_host(|| async {
+        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let mut watch = Watch::new(router.client.clone());
+        router
+            .client
+            .claim(&id(WEB), cidr("10.32.0.1/16"))
+            .await
+            .unwrap();
+        interface("weftpl0", WEB).await;
+        let api = docker.open().await;
+        look_twice(&mut watch, &api).await;
+        assert_eq!(router.held(), [cidr("10.32.0.1/16")]);
+        Netlink::new().unwrap().del_link("weftpl0").await.unwrap();
+        look_twice(&mut watch, &api).await;
+        assert_eq!(router.held(), []);
+    });
+}
+
+#[test]
+fn each_event_leads_to_a_look_and_the_end_of_docker_to_a_pause() {
+    on_a_host(|| async {
+        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let (tell, events) = mpsc::channel(1);
+        docker.contents().events = Some(events);
+        let mut watch = Watch::new(router.client.clone());
+        let api = docker.open().await;
+        interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
+        let listening = watch.until_events_end(&api);
+        let happening = async {
+            let named = async |count| {
+                while router.names().len() != count {
+                    sleep(Duration::from_millis(5)).await;
+                }
+            };
+            for (running, names) in [(true, 2), (false, 0), (true, 2)] {
+                docker.put(WEB, "web", running, if running { "10.32.0.7" } else { "" });
+                let event =
+                    json!({ "Type": "container", "Action": "rename", "Actor": { "ID": WEB } });
+                tell.send(format!("{event}\n").into()).await.unwrap();
+                timeout(Duration::from_secs(10), named(names))
+                    .await
+                    .unwrap();
+            }
+            drop(tell);
+        };
+        let (ended, ()) = tokio::join!(listening, happening);
+        assert_eq!(ended.to_string(), NO_EVENTS);
+    });
+}
+
+#[test]
+fn names_of_a_container_that_ended_go_at_once_unless_it_starts_again() {
+    on_a_host(|| async {
+        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let mut watch = Watch::new(router.client.clone());
+        for (holder, last) in [(WEB, 1), (DB, 2)] {
+            let name = AddName {
+                name: format!("c{last}.weft.local"),
+                container: id(holder),
+                addr: [10, 32, 0, last].into(),
+            };
+            router.client.add_name(&name).await.unwrap();
+        }
+        // Docker's list may lag behind: both seem to run.
+        docker.put(WEB, "c1", true, "");
+        docker.put(DB, "c2", true, "");
+        let api = docker.open().await;
+        let mut names = async || {
+            let ended = (id(WEB), Instant::now());
+            watch.news.lock().unwrap().ended.extend([ended]);
+            watch.look(&api).await.unwrap();
+            let names = router.names().into_iter().map(|(name, _)| name);
+            names.collect::<Vec<_>>()
+        };
+        // It starts again, and its interface is just being made.
+        let address = cidr("10.32.0.1/16");
+        router.client.claim(&id(WEB), address).await.unwrap();
+        let binding = Bind {
+            container: id(WEB),
+            network: NetworkKey::Default,
+            mac: "02:00:00:00:00:09".parse().unwrap(),
+            port: "weftpl9".to_owned(),
+            addresses: vec![address.addr()],
+        };
+        router.client.bind(&binding).await.unwrap();
+        assert_eq!(names().await, ["c1.weft.local", "c2.weft.local"]);
+        router.client.unbind(&id(WEB)).await.unwrap();
+        assert_eq!(names().await, ["c2.weft.local"]);
+    });
+}
+
+#[test]
+fn an_attached_container_is_called_as_docker_calls_it_unless_somebody_named_it() {
+    on_a_host(|| async {
+        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let mut watch = Watch::new(router.client.clone());
+        let api = docker.open().await;
+        interface("weftpl1", WEB).await;
+        Netlink::new()
+            .unwrap()
+            .rename("other", "one")
+            .await
+            .unwrap();
+        interface("weftpl2", DB).await;
+        let addr = |last| IpAddr::from([10, 32, 0, last]);
+        for (name, holder, last) in [("web", WEB, 1), ("chosen", DB, 2)] {
+            let name = AddName {
+                name: format!("{name}.weft.local"),
+                container: id(holder),
+                addr: addr(last),
+            };
+            router.client.add_name(&name).await.unwrap();
+        }
+        let names = || {
+            let mut names = router.names();
+            names.sort();
+            names
+        };
+        let called = |name: &str, last| (format!("{name}.weft.local"), addr(last));
+        docker.put(WEB, "web", true, "");
+        docker.put(DB, "db", true, "");
+        watch.look(&api).await.unwrap();
+        assert_eq!(names(), [called("chosen", 2), called("web", 1)]);
+        // Another plugin takes over, and hears of the change only.
+        let renamed = (id(WEB), "web".to_owned());
+        let mut watch = Watch::new(router.client.clone());
+        watch.news.lock().unwrap().renamed.push(renamed);
+        docker.put(WEB, "old", true, "172.18.0.2");
+        docker.put(DB, "new", true, "");
+        watch.look(&api).await.unwrap();
+        let all = [called("chosen", 2), called("old", 1), called("www", 1)];
+        assert_eq!(names(), all);
+    });
+}
+
+#[test]
+fn a_container_that_docker_restarts_is_attached_as_it_was() {
+    on_a_host(|| async {
+        let links = Netlink::new().unwrap();
+        links.add_bridge("weft-other").await.unwrap();
+        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let api = docker.open().await;
+        let run = || {
+            let ns = container().ns;
+            let process = Sleeper::in_namespace(&ns);
+            docker.put(WEB, "web", true, "");
+            let state = json!({ "Pid": process.id() });
+            docker.contents().containers.get_mut(WEB).unwrap()["Inspected"] = state;
+            (ns, process)
+        };
+        let interfaces = async |ns: &NetNs| {
+            let views = weft_linux::attach::inspect(ns, "ethwe").await.unwrap();
+            let names = views.into_iter().map(|view| view.name);
+            names.collect::<Vec<_>>()
+        };
+        let (ns, process) = run();
+        let found = by_docker(&api, WEB).await.unwrap();
+        let target = Target::Docker("web".to_owned());
+        let options = AttachOptions {
+            name: Some("chosen.weft.local".to_owned()),
+            network: NetworkKey::named("blue").unwrap(),
+            ..AttachOptions::default()
+        };
+        let address = ["10.50.0.7/16".parse().unwrap()];
+        attach_found(&router.client, &target, &found, &address, &options)
+            .await
+            .unwrap();
+        let names = [("chosen.weft.local".to_owned(), [10, 50, 0, 7].into())];
+        assert_eq!(
+            (interfaces(&ns).await, router.names()),
+            (vec!["ethwe-blue".to_owned()], names.to_vec())
+        );
+
+        drop((process, ns, found));
+        while !links.list_links(HOST_PREFIX).await.unwrap().is_empty() {
+            sleep(Duration::from_millis(5)).await;
+        }
+        docker.put(WEB, "web", false, "");
+        let mut watch = Watch::new(router.client.clone());
+        look_twice(&mut watch, &api).await;
+        assert_eq!(router.names(), []);
+        let (ns, _process) = run();
+        look_twice(&mut watch, &api).await;
+        assert_eq!(
+            (interfaces(&ns).await, router.names()),
+            (vec!["ethwe-blue".to_owned()], names.to_vec())
+        );
+    });
+}
+
+#[tokio::test]
+async fn what_docker_gave_up_because_of_weft_is_started_again() {
+    let docker = FakeDocker::start();
+    let no_address = "failed to create endpoint: weft: there was no address";
+    let ran = "2026-01-01T00:00:00Z";
+    for (id, policy, error, began) in [
+        ("always", "always", no_address, ran),
+        ("stopped", "unless-stopped", "", ran),
+        ("foreign", "always", "no such image", ran),
+        ("once", "no", no_address, ran),
+        ("never", "always", no_address, "0001-01-01T00:00:00Z"),
+    ] {
+        let container = json!({
+            "Id": id, "Name": format!("/{id}"), "State": "exited", "Status": "Exited (128) a while ago",
+            "Inspected": { "Error": error, "StartedAt": began },
+            "HostConfig": { "RestartPolicy": { "Name": policy } },
+        });
+        docker.contents().containers.insert(id, container);
+    }
+    let (api, mut tries) = (docker.open().await, BTreeMap::new());
+    docker.contents().refuse_start = true;
+    for _ in 0..3 {
+        failed_starts::start(&api, &mut tries, "weft")
+            .await
+            .unwrap();
+        assert_eq!(docker.contents().started, ["always"], "not again at once");
+    }
+    docker.contents().refuse_start = false;
+    failed_starts::start(&api, &mut BTreeMap::new(), "weft")
+        .await
+        .unwrap();
+    assert_eq!(docker.contents().started, ["always", "always"]);
+}
