@@ -12,10 +12,12 @@
 #![forbid(unsafe_code)]
 
 pub mod gateway;
+pub mod nft;
 mod parts;
 pub mod policy;
 mod report;
 pub mod service;
+pub mod tables;
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -1,0 +1,154 @@
+//! The changes that turn one table into another.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::iter;
+use std::sync::Arc;
+
+use super::{Base, Chain, Data, Key, Name, Rule, Set, Table, Type};
+
+/// One step of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change<'a> {
+    /// Deletes all rules of a chain.
+    FlushChain(&'a Name),
+    /// Deletes elements of a set.
+    DeleteElements(&'a Name, &'a Set, Vec<&'a Key>),
+    /// Deletes a set with its elements.
+    DeleteSet(&'a Name),
+    /// Deletes an empty chain.
+    DeleteChain(&'a Name),
+    /// Adds an empty chain.
+    AddChain(&'a Name, Option<Base>),
+    /// Adds a set, without its elements.
+    AddSet(&'a Name, &'a Set),
+    /// Appends rules to a chain.
+    AddRules(&'a Name, &'a [Rule]),
+    /// Adds elements to a set.
+    AddElements(&'a Name, &'a Set, Vec<(&'a Key, &'a Option<Data>)>),
+}
+
+/// What turns `before` into `after`, in an order that the kernel accepts: nothing is deleted while it is in use, and
+/// nothing is used before it is added. Empty if they hold the same.
+pub fn diff<'a>(before: &'a Table, after: &'a Table) -> Vec<Change<'a>> {
+    let mut chains: Vec<_> = paired(&before.chains, &after.chains).collect();
+    let mut sets: Vec<_> = paired(&before.sets, &after.sets).collect();
+    // The kernel cannot change a declaration. Such a chain or set is deleted and added, and so is all that may refer
+    // to it.
+    let is_redeclared = chains
+        .iter()
+        .any(|(_, old, new)| differ(*old, *new, has_same_base))
+        || sets
+            .iter()
+            .any(|(_, old, new)| differ(*old, *new, Set::is_declared_as));
+    if !is_redeclared {
+        chains.retain(|(_, old, new)| old != new);
+        sets.retain(|(_, old, new)| old != new);
+    }
+
+    let mut changes = Vec::new();
+    for (name, old, new) in chains {
+        let stays = old
+            .zip(new)
+            .is_some_and(|(old, new)| has_same_base(old, new));
+        if old.is_some() {
+            changes.push(Change::FlushChain(name));
+            changes.extend((!stays).then_some(Change::DeleteChain(name)));
+        }
+        if let Some(new) = new {
+            changes.extend((!stays).then_some(Change::AddChain(name, new.base)));
+            changes.push(Change::AddRules(name, &new.rules));
+        }
+    }
+    for (name, old, new) in sets {
+        let kept = old.filter(|old| {
+            let may_hold_chain = is_redeclared && old.data == Some(Type::Verdict);
+            !may_hold_chain && new.is_some_and(|new| new.is_declared_as(old))
+        });
+        if let (Some(old), None) = (old, kept) {
+            // Some kernels release the chains of a deleted map only after the transaction.
+            if old.data == Some(Type::Verdict) && !old.elements.is_empty() {
+                changes.push(Change::DeleteElements(
+                    name,
+                    old,
+                    old.elements.keys().collect(),
+                ));
+            }
+            changes.push(Change::DeleteSet(name));
+        }
+        if let Some(new) = new {
+            changes.extend(kept.is_none().then_some(Change::AddSet(name, new)));
+            let old = kept.map_or(NO_ELEMENTS, |old| &old.elements);
+            diff_elements(name, old, new, &mut changes);
+        }
+    }
+    changes.sort_by_key(Change::stage);
+    changes
+}
+
+const NO_ELEMENTS: &BTreeMap<Key, Option<Data>> = &BTreeMap::new();
+
+impl Change<'_> {
+    const fn stage(&self) -> u8 {
+        match self {
+            Self::FlushChain(_) => 0,
+            Self::DeleteElements(..) => 1,
+            Self::DeleteSet(_) => 2,
+            Self::DeleteChain(_) => 3,
+            Self::AddChain(..) => 4,
+            Self::AddSet(..) => 5,
+            // Rules come before elements: older kernels walk a verdict map for each rule that is bound to it.
+            Self::AddRules(..) => 6,
+            Self::AddElements(..) => 7,
+        }
+    }
+}
+
+fn has_same_base(old: &Chain, new: &Chain) -> bool {
+    old.base == new.base
+}
+
+fn differ<T>(old: Option<&Arc<T>>, new: Option<&Arc<T>>, is_same: fn(&T, &T) -> bool) -> bool {
+    old.zip(new)
+        .is_some_and(|(old, new)| !Arc::ptr_eq(old, new) && !is_same(old, new))
+}
+
+fn diff_elements<'a>(
+    name: &'a Name,
+    old: &'a BTreeMap<Key, Option<Data>>,
+    set: &'a Set,
+    changes: &mut Vec<Change<'a>>,
+) {
+    let (mut deleted, mut added) = (Vec::new(), Vec::new());
+    for (key, old, new) in paired(old, &set.elements).filter(|(_, old, new)| old != new) {
+        deleted.extend(old.map(|_| key));
+        added.extend(new.map(|data| (key, data)));
+    }
+    if !deleted.is_empty() && set.dynamic.is_none() {
+        changes.push(Change::DeleteElements(name, set, deleted));
+    }
+    if !added.is_empty() {
+        changes.push(Change::AddElements(name, set, added));
+    }
+}
+
+/// Each key of two maps, with its value in either.
+fn paired<'a, K: Ord, V>(
+    old: &'a BTreeMap<K, V>,
+    new: &'a BTreeMap<K, V>,
+) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)> {
+    let (mut old, mut new) = (old.iter().peekable(), new.iter().peekable());
+    iter::from_fn(move || {
+        let order = match (old.peek(), new.peek()) {
+            (Some((old, _)), Some((new, _))) => old.cmp(new),
+            (Some(_), None) => Ordering::Less,
+            (None, _) => Ordering::Greater,
+        };
+        let (old, new) = (
+            old.next_if(|_| order.is_le()),
+            new.next_if(|_| order.is_ge()),
+        );
+        let (key, _) = old.or(new)?;
+        Some((key, old.map(|(_, old)| old), new.map(|(_, new)| new)))
+    })
+}

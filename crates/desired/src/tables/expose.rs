@@ -1,0 +1,91 @@
+//! Address translation between exposed subnets and the rest of the world.
+//!
+//! For each subnet C that the host is exposed in:
+//!
+//! ```text
+//!   from C to multicast     as it is: its receivers are in C, or want to see who sends
+//!   from C to elsewhere     masquerade: the world cannot answer an address of C
+//!   from elsewhere to C     masquerade: containers have no way back to the world
+//! ```
+//! If the host is the containers' gateway they do have a return route, so clients of a published port or a service (`ct
+//! status dnat`) keep their source address. The host's own traffic is still masqueraded: containers on other hosts
+//! could not reply to its addresses outside C.
+//!
+//! An exposed host routes between the bridge and the outside world. It must not connect the network to Docker's own
+//! bridges, whose containers were never attached: only traffic to published ports passes.
+//!
+//! ```text
+//!   of a connection that is there, or to a published port     as other rules say
+//!   between the bridge and one of Docker's                    drop
+//! ```
+//!
+//! Containers are also blocked from the router's control port: without a password, anyone who reaches it is a peer.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use weft_api::Cidr;
+
+use crate::nft::Field::{Daddr, Dport, Iifname, Oifname, Saddr, SaddrType};
+use crate::nft::{Chain, Family, Hook, Ip, Rule, Table, TableId};
+use crate::{Exposed, Masqueraded};
+
+/// The table of an exposed host.
+pub const TABLE: TableId = TableId::new(Family::Inet, "weft_expose");
+
+/// `RTN_LOCAL`: the type of the host's own addresses.
+const LOCAL: u32 = 2;
+
+/// The table of an exposed host that has these links.
+pub fn table<'a>(exposed: &Exposed, links: impl IntoIterator<Item = &'a str>) -> Table {
+    let bridge = exposed.bridge.as_str();
+    let mut forward = vec![
+        Rule::new().ct_established().accept(),
+        Rule::new().ct_dnat().accept(),
+    ];
+    for docker in links.into_iter().filter(|link| is_docker_bridge(link)) {
+        for (from, to) in [(docker, bridge), (bridge, docker)] {
+            forward.push(Rule::new().eq(Iifname, from).eq(Oifname, to).drop());
+        }
+    }
+    let control = Rule::new()
+        .eq(Iifname, bridge)
+        .tcp()
+        .eq(Dport, exposed.control_port);
+    let translated = exposed.masqueraded.iter().flat_map(translate);
+
+    let mut table = Table::new(TABLE);
+    table.add_chain("expose", Chain::nat(Hook::Postrouting, 100, translated));
+    table.add_chain("input", Chain::filter(Hook::Input, -10, [control.drop()]));
+    table.add_chain("forward", Chain::filter(Hook::Forward, -10, forward));
+    table
+}
+
+/// Whether a link is the bridge of one of Docker's own networks: `docker0`, or `br-` with the beginning of an id.
+fn is_docker_bridge(name: &str) -> bool {
+    let is_id = |id: &str| id.len() == 12 && id.bytes().all(|b| b.is_ascii_hexdigit());
+    name == "docker0" || name.strip_prefix("br-").is_some_and(is_id)
+}
+
+fn translate(masqueraded: &Masqueraded) -> Vec<Rule> {
+    let subnet = masqueraded.cidr.subnet();
+    let multicast = match Ip::of(subnet.addr()) {
+        Ip::V4 => Cidr::of(Ipv4Addr::new(224, 0, 0, 0).into(), 4),
+        Ip::V6 => Cidr::of(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0).into(), 8),
+    };
+    let outgoing = || Rule::new().in_subnet(Saddr, subnet);
+    let incoming = || Rule::new().in_subnet(Daddr, subnet);
+    let mut rules = vec![
+        outgoing().in_subnet(Daddr, multicast).ret(),
+        outgoing().not_in_subnet(Daddr, subnet).masquerade(),
+    ];
+    if masqueraded.is_gateway {
+        rules.push(incoming().ct_dnat().ne(SaddrType, LOCAL).ret());
+    }
+    rules.push(
+        Rule::new()
+            .not_in_subnet(Saddr, subnet)
+            .in_subnet(Daddr, subnet)
+            .masquerade(),
+    );
+    rules
+}
