@@ -1,6 +1,6 @@
 //! The command line: arguments, the resulting API calls, and output.
 //!
-//! [`commands`] has a module for each command, and [`weave`] what scripts and clusters of Weave Net need. [`values`]
+//! [`commands`] has a module for each command, and [`weave`] and [`weave_name`] what scripts for Weave Net need. [`values`]
 //! reads flags, variables and the configuration file. [`run()`] runs every command except the long-running `launch`,
 //! `proxy` and `lab`.
 //!
@@ -19,19 +19,18 @@ pub mod flag_parsers;
 mod labels;
 mod output;
 mod settings;
+pub mod status;
 mod suggestions;
 #[cfg(test)]
 mod testing;
 pub mod values;
 pub mod variables;
 pub mod weave;
+pub mod weave_name;
 
 pub use commands::launch::LaunchArgs;
 pub use commands::proxy::ProxyArgs;
 pub use commands::{ClientCommand, GlobalArgs, run};
-pub use output::{Output, OutputError, Paint, with_causes};
 #[doc(hidden)]
-pub use {
-    commands::{launch, launch::greeting, password as passwords, status, watch},
-    weave as weave_name,
-};
+pub use commands::{launch, launch::greeting, password as passwords, watch};
+pub use output::{Output, OutputError, Paint, with_causes};

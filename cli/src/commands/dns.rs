@@ -15,7 +15,7 @@ use weft_engines::{ParseTargetError, Target};
 use crate::caller::{Caller, Done};
 use crate::commands::attach::name_once;
 use crate::output::lines;
-use crate::weave;
+use crate::weave_name;
 
 /// Give a container or an address a name
 ///
@@ -127,7 +127,7 @@ pub(super) async fn docker_args(caller: &mut Caller) -> Done {
 pub(super) async fn lookup(caller: &mut Caller, name: &str) -> Done {
     let addresses = match caller.client.lookup(name).await {
         // In Weave Net an unknown name is not an error.
-        Err(CallError::Refused { .. }) if weave::is_called() => Vec::new(),
+        Err(CallError::Refused { .. }) if weave_name::is_called() => Vec::new(),
         found => found?,
     };
     caller.show(&json!({ "addresses": addresses }), |_| lines(&addresses))
@@ -146,7 +146,7 @@ impl DnsOptions {
     /// The options for containers on a network.
     pub(crate) fn of(network: Network) -> Self {
         // Scripts for Weave Net expect a single domain.
-        match weave::is_called() {
+        match weave_name::is_called() {
             true => Self::with(network, |_| Vec::new()),
             false => Self::with(network, domains_of_host),
         }

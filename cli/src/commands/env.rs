@@ -11,7 +11,7 @@ use tokio::net::UnixStream;
 use tokio::time::Instant;
 use weft_api::routes;
 use weft_engines::docker::proxy::{Daemon, socket_beside};
-use weft_engines::docker::{DockerError, socket};
+use weft_engines::docker_client::{DockerError, socket};
 use weft_linux::attach::inspect;
 use weft_linux::netns::NetNs;
 

@@ -9,10 +9,10 @@ use weft_api::Cidr;
 use weft_api::gateway::{Gateway, GatewayInfo};
 
 use crate::caller::{Caller, Done};
-use crate::commands::status::span;
 use crate::flag_parsers::Ifname;
 use crate::labels::{label, labels};
 use crate::output::{count, joined, table_with_trouble};
+use crate::status::span;
 use crate::values::address;
 
 /// Give containers one fixed source address outside the network, or routes to other subnets

@@ -6,9 +6,9 @@ use serde::Serialize;
 use weft_api::Cidr;
 
 use crate::caller::{Caller, Done};
-use crate::commands::status;
 use crate::output::lines;
-use crate::weave;
+use crate::status;
+use crate::weave_name;
 
 /// Wait until the address range is divided among the peers
 ///
@@ -74,7 +74,7 @@ pub(super) async fn rmpeer(caller: &mut Caller, peers: &[String]) -> Done {
                 peer,
                 addresses: answer.addresses,
             }),
-            Err(error) if weave::is_called() && error.is_not_found() => {
+            Err(error) if weave_name::is_called() && error.is_not_found() => {
                 taken.push(TakenOver { peer, addresses: 0 });
             }
             Err(error) if peers.len() == 1 => return Err(error.into()),

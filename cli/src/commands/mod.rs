@@ -8,30 +8,31 @@
     reason = "the texts are help for people, who read [:PORT] as optional"
 )]
 
-pub(crate) mod attach;
+mod attach;
 mod capture;
 mod check;
 mod connect;
 mod dns;
-pub(crate) mod env;
+mod env;
 mod expose;
 mod gateway;
 mod ipam;
 pub mod lab;
 pub mod launch;
+mod migrate;
 pub mod password;
 mod ping;
 mod policy;
 pub mod proxy;
 mod ps;
 mod report;
-pub(crate) mod reset;
+mod reset;
 mod revoke;
 mod service;
 mod settings;
 mod setup;
-pub mod status;
-pub(crate) mod stop;
+mod status;
+mod stop;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -48,7 +49,6 @@ use weft_api::Client;
 use crate::Output;
 use crate::caller::{Caller, Done};
 use crate::flag_parsers::socket;
-use crate::weave::migrate;
 
 /// What every command understands.
 #[derive(Debug, Clone, Args)]

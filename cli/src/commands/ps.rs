@@ -8,7 +8,7 @@ use weft_engines::attach::list::{Listed, Which};
 
 use crate::caller::{Caller, Done};
 use crate::output::{joined, lines};
-use crate::weave;
+use crate::weave_name;
 
 /// List what is on the network on this host: name, MAC, addresses
 #[derive(Debug, Clone, Args)]
@@ -31,7 +31,7 @@ pub(super) async fn run(caller: &mut Caller, args: &PsArgs) -> Done {
     }
     let listed = list(&caller.client, &args.targets).await?;
     let shown = |listed: Listed| Shown {
-        container: weave::container(&listed.container),
+        container: weave_name::container(&listed.container),
         mac: listed.mac.to_string(),
         addresses: listed.addresses,
     };

@@ -19,7 +19,7 @@ use weft_api::policy::TestPolicies;
 use weft_api::report::Reach;
 use weft_api::survey::Place;
 use weft_api::{Client, Report};
-use weft_engines::docker::Docker;
+use weft_engines::docker_client::Docker;
 use weft_engines::{Container, Target};
 use weft_linux::attach::inspect;
 use weft_linux::netns::{NetNs, run_in};

@@ -4,7 +4,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::caller::{Caller, Done};
-use crate::weave;
+use crate::weave_name;
 
 /// Print the version of this program, and of the router if that is another
 #[derive(Debug, Clone, Args)]
@@ -25,9 +25,9 @@ pub(super) async fn run(caller: &mut Caller) -> Done {
         .await
         .ok()
         .map(|report| report.version);
-    let (weft, weave) = (env!("CARGO_PKG_VERSION"), weave::VERSION);
+    let (weft, weave) = (env!("CARGO_PKG_VERSION"), weave_name::VERSION);
     let text = match &router {
-        _ if weave::is_called() => {
+        _ if weave_name::is_called() => {
             format!("weave script {weave}\nweave {weave} (weft {weft})\n")
         }
         Some(router) if router != weft => format!("weft {weft}\nrouter {router}\n"),

@@ -1,15 +1,12 @@
-//! Weave Net's command line, for scripts that were written for it, and the migration of its clusters.
+//! Weave Net's command line, for scripts that were written for it.
 //!
-//! `invocation` is the program under the name `weave`, `flags` has options that weft has no use for, `report` the fields
+//! `flags` has options that weft has no use for, `report` the fields
 //! that `weave report -f` knows, and `status` the text of `weave status`.
 
 mod flags;
-mod invocation;
-pub(crate) mod migrate;
 pub(crate) mod report;
 pub(crate) mod status;
 
 pub use flags::{AttachFlags, LaunchFlags, ProxyFlags, is_off};
-pub use invocation::*;
 pub use report::report;
 pub use status::overview;

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use weft_api::Report;
 use weft_api::report::{Connection, Dns, Encryption, Ipam, Peer, Router};
 
-use crate::commands::status;
-use crate::weave::{NAME, VERSION};
+use crate::status;
+use crate::weave_name::{NAME, VERSION};
 
 /// The proxy address that `weft env` sets.
 pub(super) const PROXY: &str = "unix:///run/weft/docker.sock";

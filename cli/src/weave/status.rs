@@ -6,9 +6,9 @@ use weft_api::Report;
 use weft_api::report::Encryption;
 
 use super::report::PROXY;
-use crate::commands::status::{Lines, enabled, mesh_lines, pool_lines, resolver_lines};
 use crate::flag_parsers::DEFAULT_PLUGIN_SOCKET;
-use crate::weave::{NAME, VERSION};
+use crate::status::{Lines, enabled, mesh_lines, pool_lines, resolver_lines};
+use crate::weave_name::{NAME, VERSION};
 
 /// The overview.
 pub fn overview(report: &Report) -> String {

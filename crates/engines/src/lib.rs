@@ -5,7 +5,7 @@
 //! knowledge of Docker.
 //!
 //! [`attach`] has what any container needs, whatever started it. [`cni`] serves podman and Kubernetes, and [`docker`]
-//! serves Docker.
+//! serves Docker. [`docker_client`] is below them all, because any container may be named as Docker names it.
 //!
 //! Invariant: a command that fails releases everything it acquired.
 #![forbid(unsafe_code)]
@@ -14,20 +14,24 @@ pub mod attach;
 mod calls;
 pub mod cni;
 pub mod docker;
+pub mod docker_client;
 #[cfg(test)]
 mod testing;
 
+use std::fs::{File, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::anyhow;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use weft_linux::files;
 
 pub use attach::address::{AddressSpec, ParseAddressError};
 pub use attach::find::Container;
 pub use attach::target::{ParseTargetError, Target};
-pub use docker::DockerNames;
+pub use docker_client::DockerNames;
 #[doc(hidden)]
 pub use {
     attach::find,
@@ -45,6 +49,20 @@ pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(suffix);
     path.with_file_name(name)
+}
+
+/// Replaces a file atomically: readers see the old or the new one, even after a power cut.
+pub(crate) fn replace(
+    path: &Path,
+    mode: u32,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    // No engine takes a file with this ending for a network.
+    let fresh = path.with_extension("weft-new");
+    files::replace(path, &fresh, |file| {
+        fill(file)?;
+        file.set_permissions(Permissions::from_mode(mode))
+    })
 }
 
 /// The content of a JSON file; none if it cannot be read or parsed.

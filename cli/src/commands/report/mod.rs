@@ -11,6 +11,7 @@ use clap::Args;
 use self::template::fill;
 use crate::caller::{Caller, Done};
 use crate::weave;
+use crate::weave_name;
 
 /// Print everything about the router as JSON
 #[derive(Debug, Clone, Args)]
@@ -42,7 +43,7 @@ pub(super) async fn run(caller: &mut Caller, args: ReportArgs) -> Done {
 
 async fn show(caller: &mut Caller, format: Option<String>) -> Done {
     let report = caller.client.status().await?;
-    let theirs = weave::is_called().then(|| weave::report::report(&report));
+    let theirs = weave_name::is_called().then(|| weave::report::report(&report));
     let Some(template) = format else {
         let done = match theirs {
             Some(theirs) => caller.output.json(&theirs),

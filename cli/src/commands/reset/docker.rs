@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 use weft_engines::docker::driver::{is_our_driver, remove_docker_network};
 use weft_engines::docker::proxy::own_socket;
-use weft_engines::docker::{Docker, DockerError};
+use weft_engines::docker_client::{Docker, DockerError};
 
-use crate::weave;
+use crate::weave_name;
 
 /// Removes Docker's network `weft`, which needs the plugin, and then stops the plugin by deleting its socket. `docker`
 /// is Docker's own socket.
@@ -29,8 +29,8 @@ pub(super) async fn end_plugin(
             "{socket} stays: it is not the socket of weft's plugin"
         )]);
     }
-    let weave = weave::is_heir(bridge);
-    let network = weave::docker_network(weave);
+    let weave = weave_name::is_heir(bridge);
+    let network = weave_name::docker_network(weave);
     let mut notes = Vec::new();
     match docker {
         Ok(docker) => {
@@ -40,7 +40,7 @@ pub(super) async fn end_plugin(
         }
         Err(error) => notes.push(kept(network, &error.to_string())),
     }
-    for driver in weave::drivers(weave) {
+    for driver in weave_name::drivers(weave) {
         let link = socket.with_file_name(format!("{driver}.sock"));
         if fs::read_link(&link).is_ok_and(|to| Some(to.as_os_str()) == socket.file_name()) {
             let _ = fs::remove_file(link);

@@ -13,7 +13,7 @@ use weft_engines::cni::setup;
 use self::docker::{SetupDockerArgs, SetupDockerPluginArgs};
 use self::kubernetes::SetupKubernetesArgs;
 use crate::caller::{Caller, Done};
-use crate::weave;
+use crate::weave_name;
 
 /// Set up Docker, podman or Kubernetes on this host to use weft
 #[derive(Debug, Clone, Args)]
@@ -154,7 +154,7 @@ async fn setup_docker_plugin(caller: &mut Caller, args: &SetupDockerPluginArgs) 
 }
 
 fn setup_weave(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
-    let (dir, name) = (&args.bin_dir, weave::NAME);
+    let (dir, name) = (&args.bin_dir, weave_name::NAME);
     let link = dir.join(name);
     if link.symlink_metadata().is_ok() && !is_ours(&link) {
         bail!(

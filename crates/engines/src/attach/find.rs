@@ -14,7 +14,7 @@ use weft_linux::netns::NetNs;
 use weft_linux::process::stat_field;
 
 use crate::Target;
-use crate::docker::{Docker, DockerError, DockerNames};
+use crate::docker_client::{Docker, DockerError, DockerNames};
 
 /// Something with a network namespace.
 #[derive(Debug)]

@@ -12,10 +12,10 @@ use weft_linux::attach::InterfaceView;
 use weft_linux::netns::NetNs;
 use weft_wire::MacAddr;
 
-use crate::attach::{IFNAME, addresses_of};
+use crate::attach::{CNI_PREFIX, IFNAME, addresses_of};
 use crate::calls::held;
-use crate::docker::{Docker, DockerError};
-use crate::{Container, ParseTargetError, Target, cni};
+use crate::docker_client::{Docker, DockerError};
+use crate::{Container, ParseTargetError, Target};
 
 /// One interface on the network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,7 +120,7 @@ async fn of_holders(report: &Report, docker: Option<&Docker>) -> anyhow::Result<
 /// Containers of podman and others, whose namespaces only their engines know: as the router has them.
 fn attached_by_cni(report: &Report) -> Vec<Listed> {
     let mut attached = held(report);
-    attached.retain(|id, _| id.as_str().starts_with(cni::PREFIX));
+    attached.retain(|id, _| id.as_str().starts_with(CNI_PREFIX));
     let listed = attached.into_iter().filter_map(|(id, addresses)| {
         let has = |mac: &&Mac| {
             addresses

@@ -43,6 +43,9 @@ pub use error::AttachError;
 pub(crate) use ifname::is_ifname;
 pub use ifname::{HOST_PREFIX, IFNAME, ifname};
 
+/// The prefix of the ids of CNI attachments, which distinguishes them from Docker's container ids.
+pub(crate) const CNI_PREFIX: &str = "cni:";
+
 /// How a container is attached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttachOptions {

@@ -8,7 +8,7 @@ use weft_api::project::{Claim, project_of};
 use weft_api::{Client, ContainerId};
 
 use crate::calls::{add_name, remove_names};
-use crate::docker::project_service;
+use crate::docker_client::project_service;
 use crate::{Container, DockerNames, Target};
 
 /// A Docker container's fully qualified names, without duplicates: its name, host name and aliases, and those within

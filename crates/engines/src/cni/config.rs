@@ -12,9 +12,9 @@ use weft_api::types::Network;
 use weft_api::{Cidr, ContainerId, routes};
 use weft_wire::{MacAddr, NetworkKey};
 
-use super::PREFIX;
 use super::failure::Failure;
 use crate::AddressSpec;
+use crate::attach::CNI_PREFIX;
 
 /// The supported versions of the specification.
 pub(super) const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
@@ -127,7 +127,7 @@ impl Config {
 
     /// The id an attachment's addresses are filed under.
     pub(super) fn id(&self, container: &str, ifname: &str) -> Result<ContainerId, Failure> {
-        let id = format!("{PREFIX}{}:{container}:{ifname}", self.name);
+        let id = format!("{CNI_PREFIX}{}:{container}:{ifname}", self.name);
         ContainerId::new(id).map_err(|error| Failure::variable("CNI_CONTAINERID", error))
     }
 

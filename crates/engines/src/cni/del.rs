@@ -13,7 +13,8 @@ use weft_linux::{Netlink, NetlinkError};
 
 use super::config::{Call, Config};
 use super::failure::Failure;
-use super::{PREFIX, note};
+use super::note;
+use crate::attach::CNI_PREFIX;
 
 /// Detaches a container, or what remains of it.
 pub(super) async fn del(client: &Client, call: &Call) {
@@ -53,7 +54,7 @@ pub(super) async fn collect(client: &Client, config: &Config) -> Result<(), Fail
         return Ok(());
     };
     let report = client.status().await?;
-    let ours = format!("{PREFIX}{}:", config.name);
+    let ours = format!("{CNI_PREFIX}{}:", config.name);
     let mut held: Vec<ContainerId> = report.holders().map(|h| h.container.clone()).collect();
     held.retain(|id| id.as_str().starts_with(&ours) && !valid.contains(id));
     held.dedup();

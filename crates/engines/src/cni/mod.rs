@@ -31,8 +31,6 @@ use failure::Failure;
 
 /// What the program is called as a plugin.
 pub const NAME: &str = "weft-cni";
-/// The prefix of attachment ids, which distinguishes them from Docker's container ids.
-pub(crate) const PREFIX: &str = "cni:";
 /// The longest configuration that is read, in bytes.
 const MAX_CONFIG: u64 = 1 << 20;
 /// How long to wait for a container's address.

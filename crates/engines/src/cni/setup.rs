@@ -3,15 +3,16 @@
 //! A configuration that the user wrote or changed is neither replaced nor deleted.
 
 use std::env;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use weft_linux::files;
 
 use super::NAME;
+use crate::replace;
 
 /// Where container engines look for plugins.
 pub const BIN_DIR: &str = "/opt/cni/bin";
@@ -113,20 +114,6 @@ fn describe(conf: &Path, has_portmap: bool, is_node: bool) -> io::Result<PathBuf
         replace(&network, 0o644, |file| file.write_all(text.as_bytes()))?;
     }
     Ok(network)
-}
-
-/// Replaces a file atomically: readers see the old or the new one, even after a power cut.
-pub(crate) fn replace(
-    path: &Path,
-    mode: u32,
-    fill: impl FnOnce(&mut File) -> io::Result<()>,
-) -> io::Result<()> {
-    // No engine takes a file with this ending for a network.
-    let fresh = path.with_extension("weft-new");
-    files::replace(path, &fresh, |file| {
-        fill(file)?;
-        file.set_permissions(Permissions::from_mode(mode))
-    })
 }
 
 /// Links this program into a directory under another name, replacing an earlier link to weft; returns the link's path.

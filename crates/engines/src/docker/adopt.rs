@@ -12,7 +12,7 @@ use weft_linux::attach::inspect;
 
 use crate::attach::{AttachError, AttachOptions, IFNAME, addresses_of, attach_found};
 use crate::docker::driver::{adopt_endpoint, host_end};
-use crate::docker::{Docker, DockerError, ENDPOINT_PREFIX};
+use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX};
 use crate::{AddressSpec, Container, Target};
 
 /// How long a container's own address may take.

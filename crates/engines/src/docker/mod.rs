@@ -3,10 +3,9 @@
 //! There are three ways onto the network: [`driver`] is Docker's network plugin, which [`managed`] has Docker run for a
 //! swarm; [`runtime`] attaches a container before its first process runs; [`proxy`] gives that runtime to containers
 //! created through it. [`setup`] writes dockerd's configuration, [`watch`] follows Docker's events, and [`adopt`] takes
-//! over what Weave Net attached. All of them call dockerd through [`Docker`].
+//! over what Weave Net attached. All of them call dockerd through [`crate::docker_client`].
 
 pub mod adopt;
-mod client;
 pub mod driver;
 pub mod managed;
 pub mod proxy;
@@ -15,4 +14,5 @@ pub mod runtime;
 pub mod setup;
 pub mod watch;
 
-pub use client::*;
+#[doc(hidden)]
+pub use crate::docker_client::ENDPOINT_PREFIX;

@@ -10,9 +10,9 @@ use nix::fcntl::OFlag;
 use serde_json::Value;
 use weft_api::values::decoded;
 
-use crate::docker::Docker;
 use crate::docker::runtime::resolv_conf::{EMBEDDED, name_servers};
 use crate::docker::setup::{DAEMON_JSON, settings};
+use crate::docker_client::Docker;
 
 /// How much of a `resolv.conf` is read: the container may have made it as long as it likes.
 const MAX_READ: u64 = 64 * 1024;

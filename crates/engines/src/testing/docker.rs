@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 
-use crate::docker::Docker;
+use crate::docker_client::Docker;
 
 /// The endpoint of each container that is on a network.
 pub(crate) const ENDPOINT: &str =

@@ -9,7 +9,7 @@ use super::ipam::Holder;
 use super::link::Ends;
 use super::{HOLDER_PREFIX, PluginError, driver};
 use crate::attach::{HOST_PREFIX, register_binding};
-use crate::docker::RunningEndpoint;
+use crate::docker_client::RunningEndpoint;
 
 /// What the host's ends began with; the rest is as with ours.
 const THEIR_PREFIX: &str = "vethwl";

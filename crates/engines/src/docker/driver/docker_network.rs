@@ -15,8 +15,8 @@ use tracing::info;
 use weft_api::{CallError, Client};
 
 use super::{DRIVER, is_our_driver};
-use crate::docker::model::Network;
-use crate::docker::{Docker, DockerError};
+use crate::docker_client::model::Network;
+use crate::docker_client::{Docker, DockerError};
 
 /// Its default name.
 pub const DOCKER_NETWORK: &str = "weft";

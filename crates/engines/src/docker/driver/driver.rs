@@ -20,7 +20,7 @@ use super::pool::Space;
 use super::protocol::{CreateEndpoint, CreateNetwork, OfEndpoint, OfNetwork};
 use super::{Plugin, PluginError, Role};
 use crate::attach::{IFNAME, addresses_of, is_ifname, overlap, register_binding};
-use crate::docker::ENDPOINT_PREFIX;
+use crate::docker_client::ENDPOINT_PREFIX;
 
 /// Multicast, to which a container on weft gets a route.
 const MULTICAST: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 0);

@@ -23,7 +23,7 @@ use weft_api::{CallError, Client, ContainerId};
 use super::link::addresses_in_use;
 use super::pool::Pool;
 use super::{HOLDER_PREFIX, Plugin, PluginError};
-use crate::docker::Docker;
+use crate::docker_client::Docker;
 
 /// The longest time between the request for an address and its interface; dockerd needs far less.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);

@@ -13,8 +13,8 @@ use weft_api::{Cidr, Client, ContainerId};
 
 use super::network_options::{NetworkOptions, USER_PREFIX, user};
 use super::{PluginError, Role, is_our_driver};
-use crate::docker::Docker;
-use crate::docker::model::Network;
+use crate::docker_client::Docker;
+use crate::docker_client::model::Network;
 
 /// Compares; `missing` is what Docker did not have the last time, and the answer what it does not have now.
 pub(super) async fn look(

@@ -7,7 +7,7 @@
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::docker::model::or_default;
+use crate::docker_client::model::or_default;
 
 /// Options: whatever JSON dockerd sends.
 pub(crate) type Options = Map<String, Value>;

@@ -24,7 +24,7 @@ use super::kept_addresses::Daemon;
 use super::link::addresses_in_use;
 use super::{HOLDER_PREFIX, Plugin, known};
 use crate::calls::unless_not_found;
-use crate::docker::{Docker, DockerError, Event, NO_EVENTS};
+use crate::docker_client::{Docker, DockerError, Event, NO_EVENTS};
 
 /// weft's own call: returns once Docker's network has been checked and, if possible, created.
 pub const READY: &str = "Weft.Ready";

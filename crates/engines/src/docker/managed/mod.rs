@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use self::archive::Archive;
 use crate::cannot;
-use crate::docker::Docker;
+use crate::docker_client::Docker;
 
 /// The plugin's default name.
 pub const NAME: &str = "weft2";

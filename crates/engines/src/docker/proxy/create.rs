@@ -16,9 +16,9 @@ use weft_api::types::Network;
 use super::options::show_address;
 use super::{Body, Proxy, ProxyError, RUNTIME, full, is_runc};
 use crate::docker::driver::is_our_driver;
-use crate::docker::model;
 use crate::docker::runtime::bundle::{NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, refuses, wanted_cidr};
 use crate::docker::runtime::resolv_conf::{self, search_domains};
+use crate::docker_client::model;
 use crate::take_object;
 
 impl Proxy {

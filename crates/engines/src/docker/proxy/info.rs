@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use hyper::Method;
 
 use super::RUNTIME;
-use crate::docker::model::Info;
-use crate::docker::{Daemon, DaemonError};
+use crate::docker_client::model::Info;
+use crate::docker_client::{Daemon, DaemonError};
 
 impl Daemon {
     /// Whether dockerd knows our runtime.

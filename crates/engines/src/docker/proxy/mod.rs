@@ -43,8 +43,8 @@ use tokio::sync::Semaphore;
 use tracing::{debug, info, warn};
 use weft_api::{CallError, Client, routes};
 
-use crate::docker::{Body, full};
-pub use crate::docker::{Daemon, DaemonError};
+use crate::docker_client::{Body, full};
+pub use crate::docker_client::{Daemon, DaemonError};
 use held_socket::{HeldSocket, Loss};
 use listener::Stream;
 pub use listener::{Endpoint, Listener, TlsFiles};

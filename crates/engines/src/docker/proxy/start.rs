@@ -12,11 +12,11 @@ use weft_linux::netns::NetNs;
 use super::create::MARK;
 use super::{Body, Proxy, ProxyError};
 use crate::attach::{AttachOptions, attach_found};
-use crate::docker::model::ContainerDetails;
 use crate::docker::runtime::bundle::{
     NO_MULTICAST_ROUTE, addresses, is_on, network, wanted_cidr, wanted_network,
 };
-use crate::docker::{self, DaemonError};
+use crate::docker_client::model::ContainerDetails;
+use crate::docker_client::{self, DaemonError};
 use crate::{Container, Target};
 
 impl Proxy {
@@ -69,7 +69,7 @@ impl Proxy {
         let env = found.config.env.clone();
         let addresses = addresses(wanted_cidr(env.iter().map(String::as_str)))?;
         let network = network(wanted_network(env.iter().map(String::as_str)))?;
-        let found = docker::container(name, found)?;
+        let found = docker_client::container(name, found)?;
         let Some(ns) = found.pid.and_then(|pid| NetNs::of_pid(pid).ok()) else {
             // It has ended already.
             return Ok(());

@@ -21,7 +21,7 @@ use super::record::{DockerNetwork, Record};
 use super::resolv_conf::with_resolver;
 use crate::attach::{AttachOptions, attach_found, has_plugin_interface};
 use crate::docker::driver::is_our_driver;
-use crate::docker::{Docker, is_made_up};
+use crate::docker_client::{Docker, is_made_up};
 use crate::{Container, DockerNames, Target};
 
 /// The call to the router that failed, if one did.

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use anyhow::anyhow;
 
 use super::files;
-use crate::docker::Docker;
+use crate::docker_client::Docker;
 
 /// Maps a running Docker container's name to these addresses, and other names to the given ones. Returns whether the
 /// file could be changed: one that the user mounted is left alone.

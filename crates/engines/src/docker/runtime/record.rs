@@ -16,8 +16,8 @@ use serde::Deserialize;
 use super::bundle::Bundle;
 use super::files::{HOSTS, RESOLV_CONF};
 use super::hosts::own_names;
-use crate::docker::model::{Config, EndpointSettings, HostConfig};
-use crate::docker::{NameSources, aliases_at};
+use crate::docker_client::model::{Config, EndpointSettings, HostConfig};
+use crate::docker_client::{NameSources, aliases_at};
 use crate::{DockerNames, read_json};
 
 /// A container, as dockerd knows it.

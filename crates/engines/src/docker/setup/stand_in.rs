@@ -9,10 +9,9 @@ use std::path::{Path, PathBuf};
 
 use super::RUNTIMES;
 use super::file::File;
-use crate::cannot;
-use crate::cni::setup::replace;
 use crate::docker::proxy::RUNTIME;
 use crate::docker::runtime::NAME;
+use crate::{cannot, replace};
 
 /// Where dockerd finds the runtime: as its configuration says, or beside the program.
 pub fn place(config: &Path, program: &Path) -> PathBuf {

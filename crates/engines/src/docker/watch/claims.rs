@@ -8,7 +8,7 @@ use weft_api::{CallError, Client, ContainerId, Report};
 use crate::DockerNames;
 use crate::attach::names::claims;
 use crate::calls::{add_name, own_names, remove_names};
-use crate::docker::ListedContainer;
+use crate::docker_client::ListedContainer;
 
 /// What the id of a claim's holder begins with. Under the container's own id it would be suspended with its names.
 const HOLDER_PREFIX: &str = "compose:";

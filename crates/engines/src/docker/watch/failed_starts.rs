@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 use weft_api::Client;
 
-use crate::docker::{Docker, DockerError};
+use crate::docker_client::{Docker, DockerError};
 
 /// The interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

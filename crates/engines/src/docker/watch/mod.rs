@@ -27,7 +27,7 @@ use weft_linux::Netlink;
 
 use crate::attach::HOST_PREFIX;
 use crate::calls::{held, own_names, remove_names, unless_refused};
-use crate::docker::{Docker, Event, ListedContainer, NO_EVENTS};
+use crate::docker_client::{Docker, Event, ListedContainer, NO_EVENTS};
 
 mod claims;
 mod failed_starts;

@@ -15,7 +15,7 @@ use crate::DockerNames;
 use crate::attach::names::of_container;
 use crate::calls::{add_name, own_names, remove_names};
 use crate::docker::driver::host_end;
-use crate::docker::{Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer};
+use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer};
 
 /// How much of an endpoint's id is in the id of its names' holder.
 const SHORT: usize = 12;

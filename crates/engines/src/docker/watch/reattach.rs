@@ -7,7 +7,7 @@ use weft_api::{Cidr, Client, ContainerId};
 
 use crate::attach::find::{FindError, by_docker};
 use crate::attach::{AttachError, AttachOptions, attach_found};
-use crate::docker::{Docker, DockerError};
+use crate::docker_client::{Docker, DockerError};
 use crate::{AddressSpec, Target};
 
 /// Attaches a container with the addresses that it holds. One that ended meanwhile needs nothing.

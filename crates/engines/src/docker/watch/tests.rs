@@ -11,8 +11,8 @@ use super::*;
 use crate::Target;
 use crate::attach::find::by_docker;
 use crate::attach::{AttachOptions, attach_found};
-use crate::docker::ENDPOINT_PREFIX;
 use crate::docker::driver::host_end;
+use crate::docker_client::ENDPOINT_PREFIX;
 use crate::testing::{ENDPOINT, FakeDocker, FakeRouter, Sleeper, cidr, container, on_a_host};
 
 const WEB: &str = "1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";

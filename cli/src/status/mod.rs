@@ -3,6 +3,8 @@
 //! Labels, columns and wording follow Weave Net where it has them, since scripts parse them. Anything that weft adds
 //! goes on separate lines or in trailing columns.
 
+mod lines;
+
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
 
@@ -15,9 +17,9 @@ use weft_engines::Target;
 use weft_engines::docker::driver::HOLDER_PREFIX;
 use weft_wire::NetworkKey;
 
-use super::Lines;
+pub(crate) use self::lines::Lines;
 use crate::output::{self, Paint, joined, lines};
-use crate::weave;
+use crate::weave_name;
 
 /// The overview: a one-line summary, then each section.
 pub fn overview(report: &Report, paint: Paint) -> String {
@@ -118,7 +120,7 @@ pub fn names(dns: &Dns) -> String {
     lines(dns.entries.iter().map(|entry| {
         let name = entry.name.strip_suffix(&domain).unwrap_or(&entry.name);
         let address = entry.address.to_string();
-        let container = weave::container(entry.container.short());
+        let container = weave_name::container(entry.container.short());
         format!("{name:<12} {address:<15} {container:<12} {}", entry.origin)
     }))
 }
@@ -370,7 +372,7 @@ fn live(connection: &Connection) -> String {
     if let Some(overlay) = connection.overlay.filter(|_| carries) {
         let sealed = connection.encrypted.map_or("unencrypted", |_| "encrypted");
         let overlay = match overlay {
-            Overlay::Udp if weave::is_called() => "sleeve".to_owned(),
+            Overlay::Udp if weave_name::is_called() => "sleeve".to_owned(),
             Overlay::Udp | Overlay::Fastdp => overlay.to_string(),
         };
         text.push_str(&format!("{sealed:<11} {overlay:<6} "));

@@ -30,7 +30,7 @@ use crate::commands::launch::greeting::until;
 use crate::commands::reset::{ResetArgs, end_router, reset};
 use crate::commands::stop::wait_until_stopped;
 use crate::flag_parsers::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
-use crate::weave;
+use crate::weave_name;
 
 /// What Weave Net's bridge is called while weft has its name.
 const OLD_BRIDGE: &str = "weave-old";
@@ -229,7 +229,7 @@ async fn bring_names(client: &Client, report: &Report) -> anyhow::Result<()> {
         .names()
         .filter(|name| name.origin == report.router.name);
     for name in own {
-        let container = weave::holder(&name.container);
+        let container = weave_name::holder(&name.container);
         let (Ok(container), Ok(addr)) = (ContainerId::new(container), name.address.parse()) else {
             continue;
         };

@@ -1,18 +1,14 @@
 //! `weft status`: the state of the router, or one part of it.
 
-mod lines;
-mod text;
-
 use clap::{Args, Subcommand, ValueEnum};
 
 use crate::caller::{Caller, Done, Missing};
 use crate::commands::check::found;
 use crate::commands::launch::greeting::OPEN;
 use crate::output::lines;
+use crate::status;
 use crate::weave;
-
-pub(crate) use lines::Lines;
-pub use text::*;
+use crate::weave_name;
 
 /// Show the router's state
 #[derive(Debug, Clone, Args)]
@@ -103,25 +99,25 @@ pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done 
     let report = caller.client.status().await?;
     let (router, output) = (&report.router, &mut caller.output);
     let shown = match part {
-        None if weave::is_called() => {
+        None if weave_name::is_called() => {
             output.show(&report, |report, _| weave::status::overview(report))
         }
-        None => output.show(&report, text::overview),
-        Some(StatusPart::Targets) => output.show(&router.targets, |t, _| text::targets(t)),
-        Some(StatusPart::Connections) => output.show(&*router.connections, text::connections),
-        Some(StatusPart::Peers) => output.show(&*router.peers, text::peers),
-        Some(StatusPart::Macs) => output.show(&router.macs, |macs, _| text::macs(macs)),
+        None => output.show(&report, status::overview),
+        Some(StatusPart::Targets) => output.show(&router.targets, |t, _| status::targets(t)),
+        Some(StatusPart::Connections) => output.show(&*router.connections, status::connections),
+        Some(StatusPart::Peers) => output.show(&*router.peers, status::peers),
+        Some(StatusPart::Macs) => output.show(&router.macs, |macs, _| status::macs(macs)),
         Some(StatusPart::Dns) => {
             let dns = report.dns.as_ref().ok_or_else(|| off("DNS", "--no-dns"))?;
-            output.show(dns, |dns, _| text::names(dns))
+            output.show(dns, |dns, _| status::names(dns))
         }
         Some(StatusPart::Ipam) => {
             let first = report.all_pools().next();
             let ipam = first.ok_or_else(|| off("address allocation", "--ipalloc-range \"\""))?;
-            output.show(ipam, |_, paint| text::pools(&report, paint))
+            output.show(ipam, |_, paint| status::pools(&report, paint))
         }
         Some(StatusPart::Networks) => {
-            output.show(&report.networks, |networks, _| text::networks(networks))
+            output.show(&report.networks, |networks, _| status::networks(networks))
         }
     };
     Ok(shown?)

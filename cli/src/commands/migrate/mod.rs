@@ -22,7 +22,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
-use weft_engines::docker::{Docker, Service};
+use weft_engines::docker_client::{Docker, Service};
 use weft_linux::{Netlink, bridge_link};
 
 use crate::caller::{Caller, Done};
@@ -61,7 +61,7 @@ pub enum Step {
     Names,
 }
 
-pub(crate) async fn run(caller: &mut Caller, step: Step) -> Done {
+pub(super) async fn run(caller: &mut Caller, step: Step) -> Done {
     match step {
         Step::Start => start_migration(caller).await,
         Step::Move { first } => move_host(caller, &first).await,

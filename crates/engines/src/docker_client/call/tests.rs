@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use weft_api::ContainerId;
 
 use super::*;
-use crate::docker::{Docker, Event};
+use crate::docker_client::{Docker, Event};
 
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
 
