@@ -5,7 +5,7 @@
 #
 #     HARNESS   the folder of overlays.sh and measure.py, which make the hosts and measure
 #     -r        interleaved rounds of each part (3; the part trusted always gets two more)
-#     -o        where results are kept, one JSON line a run (bench/results/DATE)
+#     -o        where results are kept, one JSON line a run (target/bench/DATE)
 #     -k        keep what the kernel allows for TCP, as the harness alone does (see below)
 #     -q        short tests, to see that everything works; the figures are worth little
 #     PART      on        underlay with offloads: throughput, small packets, latency, processor time, memory
@@ -20,7 +20,7 @@
 # $WEFT_RELEASED is that of the last release. wireguard-go has offloads from version 0.0.20230223 on, as in Debian 13.
 set -eu
 here=$(dirname "$(readlink -f "$0")")
-rounds=3 folder="$here/results/$(date +%Y-%m-%d-%H%M)" keep='' quick='' parts=() harness=''
+rounds=3 folder="$here/../../target/bench/$(date +%Y-%m-%d-%H%M)" keep='' quick='' parts=() harness=''
 while [ $# -gt 0 ]; do
   case $1 in
     -r) rounds=$2; shift ;;
@@ -82,6 +82,7 @@ measure() {
   "$harness/overlays.sh" -x "$here/weft.sh" $quick -p "$profile" -r "$rounds" -o "$folder/$part.jsonl" "$@"
 }
 
+# shellcheck disable=SC2046 # Each installed peer is a word of its own.
 for part in "${parts[@]}"; do
   rm -f "$folder/$part"*.jsonl
   case $part in

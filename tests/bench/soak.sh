@@ -4,7 +4,7 @@
 #
 #   tests/bench/soak.sh [MINUTES]      10 unless told otherwise; needs root and iperf3; $WEFT is the program, $RATE (500M) what TCP sends a second
 set -eu
-weft=${WEFT:-$(dirname "$(readlink -f "$0")")/../target/release/weft}
+weft=${WEFT:-$(dirname "$(readlink -f "$0")")/../../target/release/weft}
 log=$(mktemp) minutes=${1:-10} rate=${RATE:-500M} name=soak-$$
 "$weft" lab up --name $name --hosts 2 --containers 1 >/dev/null
 trap 'kill $servers $clients 2>/dev/null || :; rm -f $log; "$weft" lab down --name $name >/dev/null' EXIT

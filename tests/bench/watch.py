@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 
-WEFT = os.environ.get("WEFT", os.path.join(os.path.dirname(__file__), "../target/release/weft"))
+WEFT = os.environ.get("WEFT", os.path.join(os.path.dirname(__file__), "../../target/release/weft"))
 MEASURE_SECONDS = 0.5
 # Longer than `weft watch` takes to start or to end on a busy machine.
 SETTLE_SECONDS = 0.5

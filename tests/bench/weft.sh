@@ -1,3 +1,4 @@
+# shellcheck shell=bash disable=SC2034,SC2046 # The harness reads these variables, and its functions print several words.
 # weft.sh - weft as contenders of the side-by-side benchmark: overlays.sh -x weft.sh ... weft weftfast
 #
 #   weft       encrypted, defaults and --password only
@@ -12,10 +13,10 @@
 #   NAME_nogro   the receiving side puts nothing together either
 #   NAME_lossN   the same, and N in 1000 packets are lost each way
 #
-# The binary is $WEFT, or target/release/weft beside this file. Sockets and state are moved, and Docker is left alone, because both
+# The binary is $WEFT, or the project's target/release/weft. Sockets and state are moved, and Docker is left alone, because both
 # hosts share one file system (without Docker nothing is started for it anyway); nothing else is.
 
-WEFT=${WEFT:-$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/../target/release/weft}
+WEFT=${WEFT:-$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/../../target/release/weft}
 WEFT_MTU=1376   # weft's default; on an IPv4 underlay of 1500 bytes at most 1409 would fit
 
 weft_() {

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # The first process of a host, in network, mount, uts, ipc and pid namespaces of its own. It gives the host
 # its own /run, /etc and /var/lib, says that it is ready, and then takes in orphans until it is killed.
 #   host.sh NAME FOLDER

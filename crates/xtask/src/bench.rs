@@ -11,7 +11,7 @@ use crate::step::cargo;
 use crate::{has, install_packages};
 
 /// Every bench there is, with its crate.
-const BENCHES: &[(&str, &str)] = &[("weft-wire", "parse"), ("weft-frames", "data_path")];
+const BENCHES: &[(&str, &str)] = &[("weft-wire", "parse"), ("weft-router", "data_path")];
 /// Rounds of the first run, and how many more the second has.
 const ROUNDS: u64 = 100;
 const MORE: u64 = 2000;

@@ -13,6 +13,7 @@ mod kubernetes;
 mod machines;
 mod package;
 mod prometheus;
+mod release;
 mod step;
 mod suite;
 mod threads;
@@ -30,16 +31,19 @@ use crate::step::{Step, cargo};
 
 const USAGE: &str = "\
 cargo xtask check   what to run before a commit: lint, then test
+cargo xtask release-check
+                    what to run before a release: every check below at full length (root, some hours)
 cargo xtask test    all tests (as root: with real network namespaces)
 cargo xtask docker [--docker 20|26|28] [NAME]
                     weft with real Docker daemons, three hosts on this machine (root); only scenarios
                     with NAME in theirs, if it is given; with this machine's Docker or another release
 cargo xtask kubernetes [NAME]
                     a real Kubernetes cluster with weft as its network, and a Docker host beside it (root); only
-                    steps with NAME in theirs, if it is given; the first time Kubernetes is built, which takes long
+                    steps with NAME in theirs, if it is given; the first time Kubernetes is built, which takes long,
+                    by the scripts in the folder that WEFT_KUBERNETES_BED names
 cargo xtask machines [--short] [--steps N,…] [--hold] [--images] [SUITE,…]
                     README to the letter on whole machines of Debian 12, 13 and unstable, which are then
-                    restarted, cut off and firewalled (root); --short is what the build machine runs,
+                    restarted, cut off and firewalled (root); --short takes two machines and fewer steps,
                     --steps takes some of them only, --hold lets you look in after a failure, --images only makes
                     the machines' disks
 cargo xtask sim [--seeds N] [--from S] [--seed S] [--break RULE]
@@ -54,7 +58,7 @@ cargo xtask scale [--peers N,…]
                     what so many routers cost: simulated, and up to 50 of them real ones, too (root)
 cargo xtask dist    the program of the packages: static, for every distribution
 cargo xtask deb|rpm a package for Debian and Ubuntu, or for Fedora and RHEL, in target/
-cargo xtask lint    fmt, clippy, docs, deny, the unit for systemd
+cargo xtask lint    fmt, clippy, docs, deny, the scripts, the unit for systemd
 cargo xtask msrv    whether the oldest supported compiler, that of Debian 13, accepts the program and its tests
 cargo xtask bench [--instructions] [NAME]
                     how long each step of a frame's way takes, or how many instructions, counted by valgrind; only
@@ -70,6 +74,7 @@ fn main() -> ExitCode {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match args.as_slice() {
         ["check"] => lint().and_then(|()| suite::run()),
+        ["release-check"] => release::check(),
         ["test"] => suite::run(),
         ["docker", "--docker", release] => docker::test(Some(release), ""),
         ["docker", "--docker", release, name] => docker::test(Some(release), name),
@@ -121,10 +126,14 @@ fn sim(more: &[&str]) -> Result<(), String> {
     Step::new("sim", build_sim()?).args(more).run_untimed()
 }
 
-/// Builds the simulator with the features of the workspace, which are those of the program, so that no dependency is
-/// compiled twice.
+/// Builds the simulator. Naming any test gives its dependencies the features that they have in `cargo xtask test`, so
+/// that none is compiled twice.
 fn build_sim() -> Result<PathBuf, String> {
-    cargo("build of sim", "build --workspace --locked --bin sim").run()?;
+    cargo(
+        "build of sim",
+        "build --workspace --locked --bin sim --test tidy",
+    )
+    .run()?;
     built("debug/sim")
 }
 
@@ -191,12 +200,15 @@ fn lint() -> Result<(), String> {
     let clippy = |name, what| cargo(name, &format!("clippy {what} --locked -- -D warnings")).run();
     clippy("clippy", "--workspace --all-targets")?;
     // Not among all targets, because they are not part of a plain `cargo test`.
-    let long = "--workspace --test docker --test chaos --test scale --test kubernetes --test page";
-    clippy("clippy of the long tests", long)?;
+    clippy("clippy of the long tests", "--workspace --test *")?;
     // A workspace of its own.
     let fuzzer = "--manifest-path tests/fuzz/Cargo.toml";
     cargo("format of the fuzzer", &format!("fmt {fuzzer} --check")).run()?;
-    clippy("clippy of the fuzzer", fuzzer)?;
+    clippy(
+        "clippy of the fuzzer",
+        &format!("{fuzzer} --no-default-features"),
+    )?;
+    lint_scripts()?;
     verify_unit()?;
     let docs = cargo("documentation", "doc --workspace --no-deps --locked");
     docs.env("RUSTDOCFLAGS", "-D warnings").run()?;
@@ -206,6 +218,16 @@ fn lint() -> Result<(), String> {
     }
     let deny = "deny --log-level error check licenses bans sources";
     cargo("licences, bans, sources", deny).run()
+}
+
+/// Shell and Python scripts.
+fn lint_scripts() -> Result<(), String> {
+    install_packages(&[("shellcheck", "shellcheck"), ("pyflakes3", "pyflakes3")])?;
+    let shell = "shellcheck --severity=warning .ci/run dist/debian/p* tests/*/*.sh";
+    Step::new("shell scripts", "sh").args(["-c", shell]).run()?;
+    Step::new("Python scripts", "pyflakes3")
+        .args(["tests/bench"])
+        .run()
 }
 
 /// Checks the program, its tests and these tasks with Debian 13's compiler. Dependencies do not always declare that they need a newer one.

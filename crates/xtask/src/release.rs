@@ -1,0 +1,42 @@
+//! `cargo xtask release-check`: every check at full length, among them those that take too long for each change.
+
+use std::env;
+
+use crate::step::Step;
+use crate::{is_root, kubernetes};
+
+/// The tasks, the quick ones first.
+const TASKS: &[&str] = &[
+    "lint",
+    "msrv",
+    "test",
+    "page",
+    "sim",
+    "fuzz",
+    "chaos",
+    "docker --docker 20",
+    "docker --docker 26",
+    "docker --docker 28",
+    "rpm",
+    "machines",
+    "kubernetes",
+];
+
+/// Runs all tasks, whatever comes of the first, and names those that failed.
+pub(crate) fn check() -> Result<(), String> {
+    if !is_root() {
+        return Err("its hosts are namespaces and emulated machines: run it as root".into());
+    }
+    // Otherwise a missing test bed would show only after hours.
+    kubernetes::bed()?;
+    let this = env::current_exe().map_err(|e| format!("where this program is: {e}"))?;
+    let failures: Vec<String> = TASKS
+        .iter()
+        .filter_map(|task| Step::new(task, &this).args(task.split(' ')).run().err())
+        .collect();
+    if !failures.is_empty() {
+        return Err(failures.join("; "));
+    }
+    println!("release-check: {} passed, 0 failed", TASKS.len());
+    Ok(())
+}
