@@ -296,6 +296,23 @@ mod tests {
     }
 
     #[test]
+    fn a_65th_address_is_refused_and_the_others_stay() {
+        on_a_host(|| async {
+            let router = FakeRouter::start();
+            let Netns { ns, target, .. } = &container();
+            let address = |n| format!("10.99.0.{n}/24").parse().unwrap();
+            let most: Vec<AddressSpec> = (1..=64).map(address).collect();
+            let first = attach(&router.client, target, &most, &named(None)).await;
+            let first = first.unwrap().addresses;
+            let done = attach(&router.client, target, &[address(65)], &named(None)).await;
+            let error = done.unwrap_err().to_string();
+            assert!(error.contains("at most 64 addresses"), "{error}");
+            assert_eq!(router.held(), first);
+            assert_eq!(on_interface(ns).await, Some(first));
+        });
+    }
+
+    #[test]
     fn a_name_that_is_refused_undoes_all() {
         on_a_host(|| async {
             let router = FakeRouter::start();

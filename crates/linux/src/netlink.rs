@@ -168,6 +168,8 @@ fn remedy(errno: Errno) -> &'static str {
         "; IPv6 is switched off there: run `sysctl -w net.ipv6.conf.LINK.disable_ipv6=0`"
     } else if errno == Errno::EOPNOTSUPP {
         "; the kernel lacks what this needs: try `modprobe -a bridge veth tun`"
+    } else if errno == Errno::EXFULL {
+        "; a Linux bridge has 1,023 ports, which leaves at most 1,021 for containers on a host's default network: detach one, or use another host"
     } else {
         ""
     }

@@ -140,6 +140,10 @@ impl<'a> Attachment<'a> {
         let mut added = self.obtained.fresh();
         added.retain(|cidr| !has.contains(&cidr.addr()));
         let binding = self.binding(mac, &spec.host_ifname, has);
+        // The router would refuse the binding, and an interface without one escapes its policies.
+        if binding.addresses.len() > Bind::MAX_ADDRESSES {
+            return Err(AttachError::TooManyAddresses(binding.addresses.len()));
+        }
         self.forget_former_names().await;
         self.announce(&binding).await?;
         let attached = weft_linux::attach::attach(self.wanted.ns, &spec).await;

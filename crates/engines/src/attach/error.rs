@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use thiserror::Error;
+use weft_api::types::Bind;
 use weft_api::{CallError, Cidr};
 use weft_linux::attach::AttachError as InterfaceError;
 
@@ -77,6 +78,12 @@ pub enum AttachError {
         /// A subnet that would do.
         free: Cidr,
     },
+    /// Its interface would have this many addresses, which is more than the router takes.
+    #[error(
+        "an interface has at most {most} addresses, and this one would have {0}: ask for fewer, or remove some with `weft detach`",
+        most = Bind::MAX_ADDRESSES
+    )]
+    TooManyAddresses(usize),
     /// The user pressed Ctrl-C.
     #[error("interrupted: nothing was attached")]
     Interrupted,

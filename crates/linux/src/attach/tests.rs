@@ -269,6 +269,21 @@ fn the_interface_goes_with_its_last_address() {
 }
 
 #[test]
+fn a_full_bridge_is_named_with_its_limit() {
+    testing::in_namespace(async |netlink, _| {
+        make_bridge(&netlink).await;
+        for number in 0..1023 {
+            let (port, peer) = (format!("port{number}"), format!("peer{number}"));
+            netlink.add_veth(&port, &peer).await.unwrap();
+            netlink.set_master(&port, "weft").await.unwrap();
+        }
+        let ns = NetNs::create().unwrap();
+        let error = attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap_err();
+        assert!(error.to_string().contains("at most 1,021"), "{error}");
+    });
+}
+
+#[test]
 fn a_failed_attach_leaves_nothing_behind() {
     testing::in_namespace(async |netlink, _| {
         let ns = NetNs::create().unwrap();
