@@ -3,8 +3,8 @@
 //! A lab of so many hosts, each with a router and no container: how long until each sees the whole mesh,
 //! then what each router sends, and takes of memory and processor, while nothing happens; then how long
 //! a new name, and a router that is launched anew, take to be known to all; then what is sent while
-//! routers go and come back. At last, what ten thousand names cost one host, and a thousand policies two. The hosts share one machine, and
-//! asking them takes time, so times are upper bounds.
+//! routers go and come back. At last, what ten thousand names cost one host, a thousand policies two, and one change a
+//! full host. The hosts share one machine, and asking them takes time, so times are upper bounds.
 //!
 //! Invariant: the last line counts what was measured; success means that every bound held and that no
 //! count is zero.
@@ -28,6 +28,7 @@ mod bounds;
 mod callers;
 #[path = "../policies/cases.rs"]
 mod cases;
+mod changes;
 #[path = "../netns/flood.rs"]
 mod flood;
 #[path = "../netns/frames.rs"]
@@ -51,6 +52,7 @@ mod services;
 #[path = "../netns/support.rs"]
 mod support;
 
+use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -80,7 +82,10 @@ const MOST: u16 = 50;
 const BOUNDS: usize = 4;
 const COUNTS: usize = 4;
 
-const USAGE: &str = "the numbers of routers, from 3 to 50 each\n";
+const USAGE: &str = "\
+N…           the numbers of routers, from 3 to 50 each
+changes [N]  only what a change costs a host with N containers, services and policies, from 1 to 500
+";
 
 /// What routers have used so far.
 #[derive(Debug, Clone, Copy, Default)]
@@ -119,33 +124,63 @@ struct Row {
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let counts: Result<Vec<u16>, _> = args.iter().map(|count| count.parse()).collect();
-    let fits = |all: &Vec<u16>| !all.is_empty() && all.iter().all(|n| (3..=MOST).contains(n));
-    let Some(counts) = counts.ok().filter(fits) else {
-        eprint!("{USAGE}");
-        return ExitCode::from(2);
-    };
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
     if !support::possible() {
         eprintln!("scale: this needs namespaces of its own: run it as root");
         return ExitCode::FAILURE;
     }
+    let broken = match args[..] {
+        [changes::AWAIT, state, address, count] => {
+            changes::await_in_all(state, address.parse().unwrap(), count.parse().unwrap());
+            Some(Vec::new())
+        }
+        ["changes"] => Some(changes::measure(changes::FULL).1),
+        ["changes", count] => number(count, 1..=changes::FULL).map(|n| changes::measure(n).1),
+        [] => None,
+        _ => {
+            let counts: Option<Vec<u16>> = args.iter().map(|n| number(n, 3..=MOST)).collect();
+            counts.map(|counts| measure_all(&counts))
+        }
+    };
+    match broken {
+        Some(broken) if broken.is_empty() => ExitCode::SUCCESS,
+        Some(broken) => {
+            for bound in &broken {
+                eprintln!("broken: {bound}");
+            }
+            ExitCode::FAILURE
+        }
+        None => {
+            eprint!("{USAGE}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+fn number(text: &str, range: RangeInclusive<u16>) -> Option<u16> {
+    text.parse().ok().filter(|number| range.contains(number))
+}
+
+/// Measures and prints everything; returns what was out of bounds.
+fn measure_all(counts: &[u16]) -> Vec<String> {
     println!(
         "| routers | all see all | name known to all | router known to all | at rest: packets/s | bytes/s | per neighbour | gossip bytes/s | CPU | under churn: packets/s | bytes/s | gossip bytes/s | CPU | memory |\n\
          | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |"
     );
     let mut broken = Vec::new();
-    for peers in &counts {
+    for peers in counts {
         let row = measure(*peers);
         row.print();
         broken.extend(row.broken());
     }
     let mut checks = 0;
-    for (made, wrong) in [names::measure(), policies::measure()] {
+    for (made, wrong) in [
+        names::measure(),
+        policies::measure(),
+        changes::measure(changes::FULL),
+    ] {
         checks += made;
         broken.extend(wrong);
-    }
-    for bound in &broken {
-        println!("broken: {bound}");
     }
     println!(
         "scale, real: {} sizes, {} routers, {} checks, {} bounds broken",
@@ -154,10 +189,7 @@ fn main() -> ExitCode {
         counts.len() * (BOUNDS + COUNTS) + checks,
         broken.len()
     );
-    match broken.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    }
+    broken
 }
 
 fn measure(peers: u16) -> Row {

@@ -82,7 +82,7 @@ fn policy(to: usize, from: usize) -> Value {
     })
 }
 
-fn apply(lab: &Lab, policies: Vec<Value>) {
+pub(super) fn apply(lab: &Lab, policies: Vec<Value>) {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("policies.json");
     fs::write(&file, json!({ "items": policies }).to_string()).unwrap();
