@@ -86,7 +86,7 @@ impl Gateways {
             reconciler: Reconciler::start(netlink.clone(), bridge),
             routes: RouteReconciler::start(netlink.clone()),
             rules: Ruleset::start(
-                weft_desired::gateway::TABLE,
+                weft_desired::gateway::rules::TABLE,
                 weft_desired::gateway::LIST_COMMAND,
                 OLD_RULES_LIFETIME,
             ),

@@ -64,7 +64,7 @@ impl Policies {
             namespaces: Arc::default(),
             rules: Ruleset::start_interlocked(
                 (
-                    weft_desired::policy::TABLE,
+                    weft_desired::policy::script::TABLE,
                     weft_desired::policy::LIST_COMMAND,
                 ),
                 STARTUP_GRACE,

@@ -49,9 +49,13 @@ impl Services {
         Self {
             shared: SharedObjects::at_start(&state.services),
             names: Arc::default(),
-            rules: ContainerRules::start(netlink, weft_desired::service::TABLE, OLD_RULES_LIFETIME),
+            rules: ContainerRules::start(
+                netlink,
+                weft_desired::service::rules::TABLE,
+                OLD_RULES_LIFETIME,
+            ),
             own_rules: Ruleset::start(
-                weft_desired::service::TABLE,
+                weft_desired::service::rules::TABLE,
                 weft_desired::service::LIST_COMMAND,
                 OLD_RULES_LIFETIME,
             ),

@@ -11,6 +11,7 @@
 //! Nothing here does I/O or reads a clock.
 #![forbid(unsafe_code)]
 
+mod changed;
 pub mod gateway;
 pub mod nft;
 mod parts;

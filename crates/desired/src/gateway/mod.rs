@@ -11,7 +11,9 @@
 //! Nothing here does I/O or reads a clock. Start with [`Gateway`].
 
 mod object;
-mod rules;
+pub mod rules;
+mod table;
 
 pub use object::{Gateway, GatewayError, Rank, check};
-pub use rules::{Carried, LIST_COMMAND, Parts, TABLE, rules};
+pub use rules::{Carried, LIST_COMMAND, Parts, rules};
+pub use table::{Builder, TABLE};

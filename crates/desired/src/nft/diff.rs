@@ -80,6 +80,10 @@ pub fn diff<'a>(before: &'a Table, after: &'a Table) -> Vec<Change<'a>> {
             changes.extend(kept.is_none().then_some(Change::AddSet(name, new)));
             let old = kept.map_or(NO_ELEMENTS, |old| &old.elements);
             diff_elements(name, old, new, &mut changes);
+            if kept.is_none() && !new.initial.is_empty() {
+                let initial = new.initial.iter().map(|key| (key, &None));
+                changes.push(Change::AddElements(name, new, initial.collect()));
+            }
         }
     }
     changes.sort_by_key(Change::stage);

@@ -1,6 +1,6 @@
 //! Named sets and maps, and the values in them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
@@ -106,6 +106,8 @@ pub struct Set {
     /// The elements, with their data in a map. In a dynamic set, an element is added when it first appears here, and
     /// then left to expire.
     pub elements: BTreeMap<Key, Option<Data>>,
+    /// Further elements of a dynamic set, which are added only when the set is made.
+    pub initial: BTreeSet<Key>,
 }
 
 /// The limits of a set that rules add to. Its elements outlast changes of the table and restarts of the router.
@@ -125,6 +127,7 @@ impl Set {
             data: None,
             dynamic: None,
             elements: BTreeMap::new(),
+            initial: BTreeSet::new(),
         }
     }
 

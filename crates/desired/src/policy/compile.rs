@@ -7,7 +7,7 @@ use weft_api::policy::PORTS_LABEL;
 
 use crate::policy::id::PolicyId;
 use crate::policy::manifest::{Direction, IpBlock, Number, Peer, Policy, Port, Protocol};
-use crate::policy::selector::{Labels, namespace};
+use crate::policy::selector::{Labels, Selector, namespace};
 
 /// The label that every namespace has, with its name.
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
@@ -111,13 +111,9 @@ pub fn compile<'a>(
     namespaces: &Namespaces,
 ) -> Verdicts {
     let policies: Vec<&Policy> = policies.into_iter().collect();
-    let labels = containers.iter().filter_map(|c| c.labels.as_ref());
-    let used: BTreeSet<&str> = labels.map(namespace).collect();
     let mut compiler = Compiler {
         containers,
-        namespaces: { used.into_iter() }
-            .map(|name| (name, of_namespace(name, namespaces)))
-            .collect(),
+        namespaces,
         known: BTreeMap::new(),
         grants: Vec::new(),
     };
@@ -143,8 +139,7 @@ pub fn compile<'a>(
 
 struct Compiler<'a> {
     containers: &'a [Container],
-    /// The labels of all namespaces that containers are in.
-    namespaces: BTreeMap<&'a str, Labels>,
+    namespaces: &'a Namespaces,
     /// Grants already compiled, keyed by policy index, direction and the definitions of named ports.
     known: BTreeMap<(usize, Direction, &'a str), usize>,
     grants: Vec<Grant>,
@@ -209,8 +204,10 @@ impl<'a> Compiler<'a> {
     /// Compiles an egress rule: one rule for the numeric ports, and one for each definition of the named ports.
     fn egress(&self, policy: &Policy, peers: &[Peer], ports: &[Port]) -> Vec<Rule> {
         let allowed = self.peers(policy, peers);
-        let (named, numbered): (Vec<_>, Vec<_>) =
-            { ports.iter().cloned() }.partition(|port| matches!(port.port, Some(Number::Name(_))));
+        let (named, numbered): (Vec<_>, Vec<_>) = ports
+            .iter()
+            .cloned()
+            .partition(|port| matches!(port.port, Some(Number::Name(_))));
         let mut meanings: BTreeMap<Vec<Ports>, BTreeSet<IpAddr>> = BTreeMap::new();
         for container in self.containers.iter().filter(|_| !named.is_empty()) {
             let names = container
@@ -247,25 +244,18 @@ impl<'a> Compiler<'a> {
         if peers.is_empty() {
             return None;
         }
-        let is_meant = |peer: &Peer, labels: &Labels| {
-            let namespace = namespace(labels);
-            let in_namespace = match &peer.namespace_selector {
-                None => namespace == policy.id.namespace(),
-                Some(selector) => {
-                    let labels = self.namespaces.get(namespace);
-                    labels.is_some_and(|labels| selector.matches(labels))
-                }
-            };
-            let selects = || {
-                peer.pod_selector
-                    .as_ref()
-                    .is_none_or(|s| s.surely_matches(labels))
-            };
-            peer.ip_block.is_none() && in_namespace && selects()
-        };
+        let selectors: Vec<PeerSelector> = peers
+            .iter()
+            .filter(|peer| peer.ip_block.is_none())
+            .map(|peer| PeerSelector::new(policy, peer))
+            .collect();
         let are_meant = |container: &&Container| {
             let labels = container.labels.as_ref();
-            labels.is_some_and(|labels| peers.iter().any(|peer| is_meant(peer, labels)))
+            labels.is_some_and(|labels| {
+                selectors
+                    .iter()
+                    .any(|one| one.selects(labels, self.namespaces))
+            })
         };
         let selected = self.containers.iter().filter(are_meant);
         Some(Peers {
@@ -309,10 +299,59 @@ fn named(names: &str, wanted: &str, protocol: Protocol) -> Option<u16> {
     })
 }
 
-fn of_namespace(name: &str, known: &Namespaces) -> Labels {
-    let mut labels = known.get(name).cloned().unwrap_or_default();
-    labels.insert(NAMESPACE_NAME.to_owned(), name.to_owned());
-    labels
+/// The number that a container with these labels gives a named port.
+pub(crate) fn named_port(labels: &Labels, name: &str, protocol: Protocol) -> Option<u16> {
+    named(labels.get(PORTS_LABEL)?, name, protocol)
+}
+
+/// The containers that one peer of a rule stands for.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct PeerSelector {
+    scope: Scope,
+    pods: Option<Selector>,
+}
+
+/// The namespaces in which a peer's containers are.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+enum Scope {
+    Named(String),
+    Selected(Selector),
+}
+
+impl PeerSelector {
+    /// That of a policy's peer which is not an `ipBlock`.
+    pub(crate) fn new(policy: &Policy, peer: &Peer) -> Self {
+        let scope = match &peer.namespace_selector {
+            Some(selector) => Scope::Selected(selector.clone()),
+            None => Scope::Named(policy.id.namespace().to_owned()),
+        };
+        Self {
+            scope,
+            pods: peer.pod_selector.clone(),
+        }
+    }
+
+    /// Whether the labels of namespaces decide whom it selects.
+    pub(crate) const fn reads_namespace_labels(&self) -> bool {
+        matches!(self.scope, Scope::Selected(_))
+    }
+
+    /// Whether it selects a container with these labels.
+    pub(crate) fn selects(&self, labels: &Labels, namespaces: &Namespaces) -> bool {
+        let name = namespace(labels);
+        let is_in_scope = match &self.scope {
+            Scope::Named(own) => name == own,
+            Scope::Selected(selector) => selector.matches_by(|key| match key {
+                NAMESPACE_NAME => Some(name),
+                _ => namespaces.get(name)?.get(key).map(String::as_str),
+            }),
+        };
+        is_in_scope
+            && self
+                .pods
+                .as_ref()
+                .is_none_or(|pods| pods.surely_matches(labels))
+    }
 }
 
 impl Verdicts {
@@ -334,9 +373,10 @@ impl Verdicts {
             denied(Direction::Ingress, packet.to, packet.from),
         ];
         let denied: Vec<Denied> = denied.into_iter().flatten().collect();
-        match denied.is_empty() {
-            true => Verdict::Allowed,
-            false => Verdict::Denied(denied),
+        if denied.is_empty() {
+            Verdict::Allowed
+        } else {
+            Verdict::Denied(denied)
         }
     }
 }

@@ -4,7 +4,62 @@ use std::net::IpAddr;
 
 use weft_api::policy::{DeniedFlow, SPOOFED};
 
-use crate::policy::Container;
+use crate::nft::{Element, Value, protocol};
+use crate::policy::{Container, Protocol};
+
+/// The sets of [`TABLE`](super::TABLE) that count denied flows, one for each IP version.
+pub const DENIED_SETS: [&str; 2] = ["denied_ip", "denied_ip6"];
+/// The sets that count spoofed frames.
+pub const SPOOFED_SETS: [&str; 2] = ["spoofed_ip", "spoofed_ip6"];
+
+/// The flow that an element of [`DENIED_SETS`] counts.
+pub fn denied_flow(element: &Element) -> Option<DeniedFlow> {
+    let [
+        Value::Addr(from),
+        Value::Addr(to),
+        Value::Number(number),
+        Value::Number(port),
+    ] = element.key[..]
+    else {
+        return None;
+    };
+    let protocol = match u8::try_from(number).ok()? {
+        protocol::ICMP | protocol::ICMPV6 => "icmp",
+        number => Protocol::ALL
+            .into_iter()
+            .find(|one| one.number() == number)?
+            .label(),
+    };
+    Some(DeniedFlow {
+        from,
+        to,
+        protocol: protocol.to_owned(),
+        port: u16::try_from(port).ok().filter(|port| *port > 0),
+        frames: element.packets,
+        denied: Vec::new(),
+    })
+}
+
+/// The frames that an element of [`SPOOFED_SETS`] counts; none if their sender is not among the containers any more.
+pub fn spoofed_flow<'a>(
+    element: &Element,
+    containers: impl IntoIterator<Item = &'a Container>,
+) -> Option<DeniedFlow> {
+    let [Value::Ifname(port), Value::Addr(claimed)] = &element.key[..] else {
+        return None;
+    };
+    let sender = containers
+        .into_iter()
+        .find(|one| one.port.as_ref() == Some(port))?;
+    Some(DeniedFlow {
+        from: *sender.addresses.first()?,
+        to: *claimed,
+        protocol: SPOOFED.to_owned(),
+        port: None,
+        frames: element.packets,
+        denied: Vec::new(),
+    })
+}
 
 /// The `nft` arguments that list them, for each family.
 pub const LIST: [&[&str]; 2] = [

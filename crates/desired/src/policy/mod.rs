@@ -21,12 +21,14 @@ mod manifest;
 pub mod script;
 mod selector;
 mod shared;
+mod table;
 
 pub use admission::{Rejected, admit};
 pub use compile::{Container, Denied, Isolation, Namespaces, Packet, Verdict, Verdicts, compile};
 pub use field::{ManifestError, Step};
 pub use id::{NameError, PolicyId};
 pub use manifest::{Direction, KIND, Policy, Protocol};
-pub use script::{LIST_COMMAND, Parts, TABLE, script};
+pub use script::{LIST_COMMAND, Parts, script};
 pub use selector::{Labels, namespace};
 pub use shared::{NegatedKeys, label_keys};
+pub use table::{Builder, TABLE};

@@ -24,7 +24,7 @@ pub fn namespace(labels: &Labels) -> &str {
 }
 
 /// A label selector; an empty one matches everything.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Selector {
     #[serde(skip_serializing_if = "Labels::is_empty")]
@@ -33,7 +33,7 @@ pub(crate) struct Selector {
     match_expressions: Vec<Requirement>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 struct Requirement {
     key: String,
     operator: Operator,
@@ -41,7 +41,7 @@ struct Requirement {
     values: Vec<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 enum Operator {
     In,
     NotIn,
@@ -76,8 +76,14 @@ impl Selector {
 
     /// Whether these labels meet every requirement.
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
-        let has = |(key, value): (&String, &String)| labels.get(key) == Some(value);
-        self.match_labels.iter().all(has) && self.match_expressions.iter().all(|r| r.holds(labels))
+        self.matches_by(|key| labels.get(key).map(String::as_str))
+    }
+
+    /// Whether the labels that `value_of` looks up meet every requirement.
+    pub(crate) fn matches_by<'a>(&self, value_of: impl Fn(&str) -> Option<&'a str>) -> bool {
+        let has = |(key, value): (&String, &String)| value_of(key) == Some(value);
+        let holds = |requirement: &Requirement| requirement.holds(value_of(&requirement.key));
+        self.match_labels.iter().all(has) && self.match_expressions.iter().all(holds)
     }
 
     /// Whether these labels meet every requirement, whatever their host has left out of them.
@@ -107,10 +113,8 @@ impl Selector {
 }
 
 impl Requirement {
-    fn holds(&self, labels: &Labels) -> bool {
-        let is_listed = labels
-            .get(&self.key)
-            .map(|value| self.values.contains(value));
+    fn holds(&self, value: Option<&str>) -> bool {
+        let is_listed = value.map(|value| self.values.iter().any(|listed| listed == value));
         match self.operator {
             Operator::In => is_listed == Some(true),
             // A container without the label satisfies `NotIn`.

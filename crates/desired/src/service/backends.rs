@@ -1,5 +1,6 @@
 //! The current backends of a service.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 
 use crate::policy::Container;
@@ -31,15 +32,31 @@ pub struct Candidates {
 impl Candidates {
     /// Selects the backends. If there are no others, uses those on lost hosts, so that connections wait for them.
     pub fn balance(&self, service: &Arc<Service>) -> Balanced {
-        let of = |containers: &[Container]| {
-            let containers = containers.iter();
-            let containers =
-                containers.filter_map(|c| Some((c.labels.as_ref()?, &c.addresses[..])));
-            Balanced::new(service.clone(), containers)
-        };
-        let reached = of(&self.reached);
-        let lost = || Some(of(&self.lost)).filter(|lost| !lost.backends.is_empty());
-        let instead = reached.backends.is_empty().then(lost).flatten();
-        instead.unwrap_or(reached)
+        balance(service, &self.reached, &self.lost)
+    }
+}
+
+/// As [`Candidates::balance`].
+pub(super) fn balance<C: Borrow<Container>>(
+    service: &Arc<Service>,
+    reached: &[C],
+    lost: &[C],
+) -> Balanced {
+    let among = |containers: &[C]| {
+        let labelled = containers
+            .iter()
+            .map(C::borrow)
+            .filter_map(|one| Some((one.labels.as_ref()?, &one.addresses[..])));
+        Balanced::new(service.clone(), labelled)
+    };
+    let reached = among(reached);
+    if !reached.backends.is_empty() {
+        return reached;
+    }
+    let lost = among(lost);
+    if lost.backends.is_empty() {
+        reached
+    } else {
+        lost
     }
 }

@@ -7,12 +7,14 @@
 //!
 //! The client's own kernel chooses a container for each connection, so frames carry that container's address from the start.
 //!
-//! Nothing here does I/O or reads a clock. Start with [`Service`], then [`rules`].
+//! Nothing here does I/O or reads a clock. Start with [`Service`], then [`Builder`].
 
 mod backends;
 mod object;
-mod rules;
+pub mod rules;
+mod table;
 
 pub use backends::{Candidates, overshadowed};
 pub use object::{Service, ServiceError, check};
-pub use rules::{Balanced, LIST_COMMAND, Parts, TABLE, marks, rules};
+pub use rules::{Balanced, LIST_COMMAND, Parts, marks, rules};
+pub use table::{Builder, TABLE};

@@ -1,0 +1,180 @@
+//! The nftables table of a host that may carry gateways.
+//!
+//! ```text
+//!   from a user to where its gateway leads     passes, under the gateway's address
+//!   to a published port                        as other rules say
+//!   any other new connection between containers and the world     dropped, unless the host is exposed
+//!   what comes to a gateway's own addresses    only pings
+//! ```
+//!
+//! The last rule also drops packets for connections of the host that carried the gateway before: otherwise this host
+//! would answer them with a reset.
+//!
+//! Containers appear only as elements of each gateway's set of users.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use weft_api::Cidr;
+
+use crate::GatewayRules;
+use crate::gateway::Gateway;
+use crate::nft::Field::{Daddr, Iifname, L4proto, Oifname, Saddr};
+use crate::nft::protocol::{ICMP, ICMPV6};
+use crate::nft::{Chain, Family, Hook, Ip, Name, Rule, Set, Table, TableId, Type};
+
+/// The table of gateways.
+pub const TABLE: TableId = TableId::new(Family::Inet, "weft_gateway");
+
+/// Before 100, where other rules do source NAT, including those of an exposed host.
+const NAT_PRIORITY: i32 = 99;
+const FILTER_PRIORITY: i32 = -11;
+
+/// Builds the table. Gateways are few, so it remembers nothing from one build to the next.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Builder;
+
+impl Builder {
+    /// The table for these inputs; none without gateways.
+    pub fn build(&mut self, rules: &GatewayRules) -> Option<Arc<Table>> {
+        (!rules.gateways.is_empty()).then(|| Arc::new(table(rules)))
+    }
+}
+
+fn table(rules: &GatewayRules) -> Table {
+    let mut table = Table::new(TABLE);
+    let from_bridge = || Rule::new().eq(Iifname, &rules.bridge);
+    let outbound = || from_bridge().ne(Oifname, &rules.bridge);
+    let mut pass = vec![
+        Rule::new().ct_established().accept(),
+        Rule::new().ct_dnat().accept(),
+    ];
+    let mut routes = Vec::new();
+    for gateway in &rules.gateways {
+        let ip = Ip::of(gateway.inner().addr());
+        let set: Name = format!("users_{}_{}", gateway.spec().name, ip.name()).into();
+        let users = rules
+            .containers
+            .iter()
+            .filter_map(|container| gateway.user(container.labels.as_ref()?, &container.addresses));
+        table.add_set(set.clone(), Set::new([Type::Addr(ip)]).with_keys(users));
+        if ip == Ip::V4 {
+            // These addresses mean something else on each host, such as a cloud's metadata service (RFC 3927 §7).
+            let link_local = Cidr::of([169, 254, 0, 0].into(), 16);
+            let from_user = from_bridge().in_set([Saddr(ip)], set.clone());
+            pass.push(from_user.in_subnet(Daddr, link_local).drop());
+        }
+        let destinations = gateway.spec().to.iter();
+        routes.extend(destinations.map(|to| (*to, set.clone(), gateway.spec().address)));
+    }
+
+    // As with routes, the gateway with the longest prefix wins.
+    routes.sort_by_key(|(to, set, _)| (Reverse(to.prefix()), set.clone()));
+    let mut leave = Vec::new();
+    for (to, set, address) in routes {
+        let rule = outbound()
+            .in_set([Saddr(Ip::of(to.addr()))], set)
+            .in_subnet(Daddr, to);
+        pass.push(rule.clone().accept());
+        leave.push(match address {
+            Some(address) => rule.snat(address),
+            None => rule.masquerade(),
+        });
+    }
+    if !rules.is_exposed {
+        let inbound = Rule::new()
+            .ne(Iifname, &rules.bridge)
+            .eq(Oifname, &rules.bridge);
+        pass.extend([outbound().drop(), inbound.drop()]);
+    }
+    table.add_chain("leave", Chain::nat(Hook::Postrouting, NAT_PRIORITY, leave));
+    table.add_chain("pass", Chain::filter(Hook::Forward, FILTER_PRIORITY, pass));
+    table.add_chain("arrive", arrive(rules.gateways.iter().map(AsRef::as_ref)));
+    table
+}
+
+/// The chain that lets only pings reach the gateways' own addresses.
+fn arrive<'a>(gateways: impl Iterator<Item = &'a Gateway>) -> Chain {
+    let accepted = [
+        Rule::new().eq(Iifname, "lo").accept(),
+        Rule::new().ct_established().accept(),
+        Rule::new().one_of(L4proto, [ICMP, ICMPV6]).accept(),
+    ];
+    let dropped = gateways
+        .flat_map(|gateway| [Some(gateway.inner().addr()), gateway.spec().address])
+        .flatten()
+        .map(|addr| Rule::new().eq(Daddr(Ip::of(addr)), addr).drop());
+    Chain::filter(
+        Hook::Input,
+        FILTER_PRIORITY,
+        accepted.into_iter().chain(dropped),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::gateway::object::tests::gateway;
+    use crate::nft::{Change, diff};
+    use crate::policy::{Container, Labels};
+
+    fn rules() -> GatewayRules {
+        let out = json!({ "address": "192.0.2.7" });
+        let office = json!({ "name": "office", "to": ["10.9.0.0/16"] });
+        GatewayRules {
+            bridge: "weft".to_owned(),
+            gateways: [out, office]
+                .map(|more| Arc::new(gateway(&more).unwrap()))
+                .into(),
+            ..GatewayRules::default()
+        }
+    }
+
+    #[test]
+    fn the_smaller_subnet_counts_and_nothing_else_passes() {
+        let outbound = Rule::new().eq(Iifname, "weft").ne(Oifname, "weft");
+        let route = |set: &str, to: &str| {
+            let rule = outbound.clone().in_set([Saddr(Ip::V4)], set);
+            rule.in_subnet(Daddr, to.parse().unwrap())
+        };
+        let closed = table(&rules());
+        let expected = [
+            route("users_office_ip", "10.9.0.0/16").masquerade(),
+            route("users_out_ip", "0.0.0.0/0").snat([192, 0, 2, 7].into()),
+        ];
+        assert_eq!(closed.chains["leave"].rules, expected);
+        let inbound = Rule::new().ne(Iifname, "weft").eq(Oifname, "weft");
+        let exposed = table(&GatewayRules {
+            is_exposed: true,
+            ..rules()
+        });
+        let drops = closed.chains["pass"]
+            .rules
+            .strip_prefix(&exposed.chains["pass"].rules[..]);
+        assert_eq!(drops.unwrap(), [outbound.drop(), inbound.drop()]);
+        assert_eq!(Builder.build(&GatewayRules::default()), None);
+    }
+
+    #[test]
+    fn a_new_user_is_one_element_for_each_gateway() {
+        let mut rules = rules();
+        let before = table(&rules);
+        rules.containers.push(Arc::new(Container {
+            labels: Some(Labels::new()),
+            addresses: vec![[10, 32, 0, 1].into()],
+            port: None,
+        }));
+        let after = table(&rules);
+        let changes = diff(&before, &after);
+        assert!(
+            matches!(
+                changes[..],
+                [Change::AddElements(..), Change::AddElements(..)]
+            ),
+            "{changes:?}"
+        );
+    }
+}

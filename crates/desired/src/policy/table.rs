@@ -1,0 +1,190 @@
+//! The nftables table that enforces policies.
+//!
+//! It hooks into the bridges, so it applies equally to local, remote and fast-datapath frames, and identifies a
+//! container by its port rather than by an address that it could change. It needs no connection tracking, which some
+//! kernels lack for bridges:
+//!
+//! ```text
+//!   TCP               only the first segment is judged: without it there is no connection
+//!   UDP, SCTP         each packet is judged; a reply by the rules for the end that began its flow
+//!   ICMP              echo requests are judged; errors and answers pass
+//!   ARP, neighbours   pass; anything else that is not IP is dropped
+//! ```
+//!
+//! So an established TCP connection survives a policy change, and a UDP flow does not. Who began a flow is recorded
+//! until none of its packets has passed for two minutes.
+//!
+//! ```text
+//!   base chains ──▶ map by port ──▶ chain of a list of policies ──▶ chain of a policy ──▶ set of a selector
+//!      base            isolation          isolation                    allowed               members
+//! ```
+//!
+//! A policy's chains depend on that policy alone, and containers appear only as elements. So a container that comes or
+//! goes changes a few elements, and a policy that is edited changes its own chains.
+
+mod allowed;
+mod base;
+mod isolation;
+mod members;
+mod spoofing;
+
+use std::collections::BTreeMap;
+use std::hash::RandomState;
+use std::sync::Arc;
+
+use self::isolation::Isolation;
+use self::members::Query;
+use crate::PolicyRules;
+use crate::changed::changed;
+use crate::nft::{Family, Field, Ip, Name, Set, Table, TableId};
+use crate::policy::{Container, Direction, Namespaces};
+
+/// The table that holds all policy rules.
+pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_policy");
+
+/// Builds the table again and again, and recomputes only what a changed container or policy touches.
+#[derive(Debug)]
+pub struct Builder {
+    /// Names what has no short name. Its key is random, so that nobody can write two selectors that share a set.
+    hasher: RandomState,
+    base: Table,
+    isolation: Isolation,
+    /// The sets that the policies' chains look containers up in, and what they were filled from.
+    members: BTreeMap<Name, Arc<Set>>,
+    containers: Vec<Arc<Container>>,
+    namespaces: Arc<Namespaces>,
+}
+
+impl Default for Builder {
+    fn default() -> Self {
+        Self::with_hasher(RandomState::new())
+    }
+}
+
+impl Builder {
+    fn with_hasher(hasher: RandomState) -> Self {
+        Self {
+            hasher,
+            base: base::table(),
+            isolation: Isolation::default(),
+            members: BTreeMap::new(),
+            containers: Vec::new(),
+            namespaces: Arc::default(),
+        }
+    }
+
+    /// The table for these inputs; none without policies. It has the base rules even if no container is isolated, so
+    /// that a host that cannot load them reports it early.
+    pub fn build(&mut self, rules: &PolicyRules) -> Option<Arc<Table>> {
+        if rules.policies.is_empty() {
+            *self = Self::with_hasher(self.hasher.clone());
+            return None;
+        }
+        self.isolation.update(rules, &self.hasher);
+        self.update_members(rules);
+
+        let mut table = self.base.clone();
+        base::add_host_addresses(&mut table, &rules.host.addresses);
+        spoofing::add_sets(&mut table, rules, &self.hasher);
+        self.isolation.add_to(&mut table);
+        table.sets.extend(self.members.clone());
+        Some(Arc::new(table))
+    }
+
+    /// Fills the sets that are new, and those that a changed container is or was in.
+    fn update_members(&mut self, rules: &PolicyRules) {
+        let changed = changed(&self.containers, &rules.containers);
+        let namespaces = &rules.namespaces;
+        let are_relabelled = self.namespaces != *namespaces;
+        let is_touched = |query: &Query| {
+            (are_relabelled && query.reads_namespace_labels())
+                || changed.iter().any(|one| query.has(one, namespaces))
+        };
+        let members = self.isolation.queries().iter().map(|(name, query)| {
+            let kept = self.members.remove(name).filter(|_| !is_touched(query));
+            let fill = || Arc::new(query.set(&rules.containers, namespaces));
+            (name.clone(), kept.unwrap_or_else(fill))
+        });
+        self.members = members.collect();
+        self.containers.clone_from(&rules.containers);
+        self.namespaces = namespaces.clone();
+    }
+}
+
+/// The packets of a container's flows in one direction: those from the end that began the flow, or the replies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Way {
+    direction: Direction,
+    is_reply: bool,
+}
+
+impl Way {
+    const ALL: [Self; 4] = [
+        Self::new(Direction::Ingress, false),
+        Self::new(Direction::Ingress, true),
+        Self::new(Direction::Egress, false),
+        Self::new(Direction::Egress, true),
+    ];
+
+    const fn new(direction: Direction, is_reply: bool) -> Self {
+        Self {
+            direction,
+            is_reply,
+        }
+    }
+
+    /// The name of the map that leads to its chains.
+    const fn name(self) -> &'static str {
+        match (self.direction, self.is_reply) {
+            (Direction::Ingress, false) => "ingress",
+            (Direction::Ingress, true) => "ingress_reply",
+            (Direction::Egress, false) => "egress",
+            (Direction::Egress, true) => "egress_reply",
+        }
+    }
+
+    /// The chain that records an allowed packet's flow and accepts it.
+    fn pass(self) -> Name {
+        format!("pass_{}", self.name()).into()
+    }
+
+    /// Whether its packets go to the container.
+    fn is_inbound(self) -> bool {
+        (self.direction == Direction::Ingress) != self.is_reply
+    }
+
+    /// The field with the container's port on the bridge.
+    fn interface(self) -> Field {
+        if self.is_inbound() {
+            Field::Oifname
+        } else {
+            Field::Iifname
+        }
+    }
+
+    /// The field with the address of the container's peer.
+    fn peer(self) -> fn(Ip) -> Field {
+        if self.is_inbound() {
+            Field::Saddr
+        } else {
+            Field::Daddr
+        }
+    }
+
+    /// The field with the port that the flow was begun to.
+    const fn listening_port(self) -> Field {
+        if self.is_reply {
+            Field::Sport
+        } else {
+            Field::Dport
+        }
+    }
+}
+
+/// The name of the set for one IP version, such as `host_ip6`.
+fn versioned(name: &str, ip: Ip) -> Name {
+    format!("{name}_{}", ip.name()).into()
+}
+
+#[cfg(test)]
+mod tests;

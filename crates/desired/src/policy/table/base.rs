@@ -1,0 +1,323 @@
+//! The chains and sets that do not depend on policies.
+//!
+//! Every frame of a container passes them, so in each rule the comparisons come before the lookups.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::{TABLE, Way, spoofing, versioned};
+use crate::nft::Field::{
+    self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, L4proto, Oifname, Priority,
+    Saddr, Skuid, Sport,
+};
+use crate::nft::protocol::{ICMP, ICMPV6, SCTP, TCP, UDP};
+use crate::nft::{Chain, Hook, Ip, Map, Rule, Set, Table, Type};
+use crate::policy::Direction;
+use crate::tables::interlock::{EGRESS_STAMP, INGRESS_STAMP, PORT_PREFIX, RESOLVER_PREFIX};
+
+/// The ports of isolated containers.
+pub(super) const ISOLATED: &str = "isolated";
+/// Those of them that are isolated for egress.
+pub(super) const ISOLATED_EGRESS: &str = "isolated_egress";
+/// Ports that have just become isolated, with flows whose beginning nobody saw.
+pub(super) const MIDSTREAM: &str = "midstream";
+/// The chain that accepts what no policy is asked about.
+pub(super) const KNOWN: &str = "known";
+/// The chain that counts and drops what no policy allows.
+pub(super) const DENY: &str = "deny";
+/// What that chain has dropped, by source, destination, protocol and port.
+const DENIED: &str = "denied";
+
+/// The host's own addresses.
+const HOST: &str = "host";
+/// Flows that came in, as their replies look.
+const INGRESS_REPLIES: &str = "ingress_replies";
+/// Flows that went out, as their replies look.
+const EGRESS_REPLIES: &str = "egress_replies";
+/// Flows as a container addressed them, before the host translated them; again as their replies look.
+const UNTRANSLATED: &str = "untranslated";
+/// The sockets that were allowed to send.
+const SENDERS: &str = "senders";
+
+/// The protocols whose flows need no record.
+const UNTRACKED: [u8; 3] = [ICMP, TCP, ICMPV6];
+const FLOW_TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_FLOWS: u32 = 262_144;
+const FIRST_EPHEMERAL_PORT: u16 = 32768;
+
+/// A list of rules, some of which stand for one rule per IP version.
+#[derive(Default)]
+#[must_use]
+pub(super) struct Rules(Vec<Rule>);
+
+impl Rules {
+    pub(super) fn rule(mut self, rule: Rule) -> Self {
+        self.0.push(rule);
+        self
+    }
+
+    pub(super) fn per_ip(mut self, rule: impl Fn(Ip) -> Rule) -> Self {
+        self.0.extend(Ip::ALL.map(rule));
+        self
+    }
+
+    pub(super) fn chain(self) -> Chain {
+        Chain::new(self.0)
+    }
+
+    fn hooked(self, hook: Hook, priority: i32) -> Chain {
+        Chain::filter(hook, priority, self.0)
+    }
+}
+
+/// The table without the sets that depend on the host and its containers.
+pub(super) fn table() -> Table {
+    let mut table = Table::new(TABLE);
+    for ip in Ip::ALL {
+        let flows = |key: &[Field]| Set::dynamic(types(key), FLOW_TIMEOUT, MAX_FLOWS);
+        for name in [INGRESS_REPLIES, EGRESS_REPLIES, UNTRANSLATED] {
+            table.add_set(versioned(name, ip), flows(&flow(ip)));
+        }
+        table.add_set(versioned(SENDERS, ip), flows(&sender(ip)));
+        table.add_set(versioned(DENIED, ip), drop_counters(&attempt(ip, Dport)));
+    }
+    table.add_chain("prerouting", prerouting());
+    add_egress_hooks(&mut table);
+    add_ingress_hooks(&mut table);
+    for way in Way::ALL {
+        table.add_chain(way.pass(), pass(way));
+    }
+    table.add_chain(KNOWN, known());
+    table.add_chain(DENY, deny());
+    spoofing::add_chains(&mut table);
+    table
+}
+
+/// Adds the addresses between which and the containers all traffic passes.
+pub(super) fn add_host_addresses(table: &mut Table, addresses: &BTreeSet<IpAddr>) {
+    for ip in Ip::ALL {
+        let own = addresses.iter().copied().filter(|addr| Ip::of(*addr) == ip);
+        table.add_set(
+            versioned(HOST, ip),
+            Set::new([Type::Addr(ip)]).with_keys(own),
+        );
+    }
+}
+
+/// The set [`MIDSTREAM`], empty.
+pub(super) fn midstream() -> Set {
+    Set::dynamic([Type::Ifname], Duration::from_secs(5), 65_536)
+}
+
+/// A set that counts dropped frames by this key, for `weft policy denied`.
+pub(super) fn drop_counters(key: &[Field]) -> Set {
+    Set::dynamic(types(key), Duration::from_secs(3600), 1024)
+}
+
+pub(super) fn types(key: &[Field]) -> Vec<Type> {
+    key.iter().map(|field| field.kind()).collect()
+}
+
+/// Sees a container's frames before the host translates any address.
+fn prerouting() -> Chain {
+    Rules::default()
+        .rule(from_container().jump(spoofing::CHECK_SOURCE))
+        .rule(Rule::new().not_in_set([Iifname], ISOLATED).accept())
+        .rule(Rule::new().set(Priority, 0_u32))
+        .rule(Rule::new().one_of(L4proto, UNTRACKED).accept())
+        .rule(Rule::new().jump("reply_out"))
+        .per_ip(|ip| Rule::new().update(versioned(UNTRANSLATED, ip), reverse_flow(ip)))
+        .hooked(Hook::Prerouting, -200)
+}
+
+fn add_egress_hooks(table: &mut Table) {
+    let forward = Rules::default()
+        .rule(Rule::new().jump("begin_egress"))
+        .rule(Rule::new().starts_with(Oifname, RESOLVER_PREFIX).accept())
+        .rule(Rule::new().goto("judge_egress"));
+    table.add_chain("forward_egress", forward.hooked(Hook::Forward, -202));
+
+    let input = Rules::default()
+        .rule(Rule::new().jump("begin_egress"))
+        .per_ip(|ip| {
+            Rule::new()
+                .in_set([Daddr(ip)], versioned(HOST, ip))
+                .accept()
+        })
+        .rule(Rule::new().goto("judge_egress"));
+    table.add_chain("input_egress", input.hooked(Hook::Input, -202));
+
+    // A frame that has the stamp already passed as a reply before it was translated.
+    let stamped = Rule::new().eq(Priority, EGRESS_STAMP);
+    let begin = Rules::default()
+        .rule(stamped.in_set([Iifname], ISOLATED).accept())
+        .rule(from_container().set(Priority, EGRESS_STAMP))
+        .rule(Rule::new().not_in_set([Iifname], ISOLATED).accept());
+    table.add_chain("begin_egress", begin.chain());
+
+    let rules = Rules::default().rule(tracked().jump("reply_out"));
+    table.add_chain("judge_egress", judge(rules, Direction::Egress).chain());
+    table.add_chain("reply_out", judge_reply(Direction::Ingress));
+}
+
+fn add_ingress_hooks(table: &mut Table) {
+    let forward = Rules::default()
+        .rule(Rule::new().jump("begin_ingress"))
+        .rule(Rule::new().starts_with(Iifname, RESOLVER_PREFIX).accept())
+        .rule(tracked().jump("reply_in"));
+    let forward = judge(forward, Direction::Ingress).hooked(Hook::Forward, -200);
+    table.add_chain("forward_ingress", forward);
+
+    let output = Rules::default()
+        .rule(Rule::new().jump("begin_ingress"))
+        // Only packets from a socket of this host have a user; forwarded ones may be masqueraded.
+        .per_ip(|ip| {
+            Rule::new()
+                .in_set([Saddr(ip)], versioned(HOST, ip))
+                .in_range(Skuid, 0..=u32::MAX)
+                .accept()
+        })
+        .rule(tracked().jump("reply_in"))
+        .per_ip(|ip| {
+            Rule::new()
+                .in_set(flow(ip), versioned(UNTRANSLATED, ip))
+                .in_set([Daddr(ip), L4proto, Dport], versioned(SENDERS, ip))
+                .goto("translated_reply")
+        });
+    let output = judge(output, Direction::Ingress).hooked(Hook::Output, -200);
+    table.add_chain("output_ingress", output);
+
+    let to_container = || Rule::new().starts_with(Oifname, PORT_PREFIX);
+    let begin = Rules::default()
+        .rule(to_container().jump(spoofing::NOTE_ROUTED))
+        .rule(to_container().set(Priority, INGRESS_STAMP))
+        .rule(Rule::new().not_in_set([Oifname], ISOLATED).accept());
+    table.add_chain("begin_ingress", begin.chain());
+    table.add_chain("reply_in", judge_reply(Direction::Egress));
+
+    // Such a reply hides its true source, so egress rules cannot judge it. It passes as long as they let its socket send.
+    let translated = Rules::default()
+        .rule(Rule::new().in_set([Oifname], ISOLATED_EGRESS).accept())
+        .rule(Rule::new().goto(Way::new(Direction::Egress, true).pass()));
+    table.add_chain("translated_reply", translated.chain());
+}
+
+/// Hands a packet to the chain of its port. While the kernel deletes the table, the rules still run but the maps are
+/// empty, so an isolated port without an entry drops.
+fn judge(rules: Rules, direction: Direction) -> Rules {
+    let way = Way::new(direction, false);
+    rules
+        .rule(Rule::new().vmap(way.interface(), Map::named(way.name())))
+        .rule(Rule::new().in_set([way.interface()], ISOLATED).drop())
+}
+
+/// Hands a reply to a recorded flow of this direction to the chain of its port.
+fn judge_reply(direction: Direction) -> Chain {
+    let way = Way::new(direction, true);
+    let rule = |ip| {
+        Rule::new()
+            .in_set(flow(ip), versioned(replies(direction), ip))
+            .vmap(way.interface(), Map::named(way.name()))
+    };
+    Rules::default().per_ip(rule).chain()
+}
+
+/// Records the flow of a packet that is allowed, and accepts it.
+fn pass(way: Way) -> Chain {
+    let replies = |ip| versioned(replies(way.direction), ip);
+    if way.is_reply {
+        let accept = match way.direction {
+            Direction::Ingress => Rule::new().set(Priority, EGRESS_STAMP).accept(),
+            Direction::Egress => Rule::new().accept(),
+        };
+        let record = |ip| Rule::new().update(replies(ip), flow(ip));
+        return Rules::default().per_ip(record).rule(accept).chain();
+    }
+    let opposite = match way.direction {
+        Direction::Ingress => Direction::Egress,
+        Direction::Egress => Direction::Ingress,
+    };
+    let mut rules = Rules::default()
+        .rule(Rule::new().one_of(L4proto, UNTRACKED).accept())
+        // In midstream, a datagram from a fixed port to an ephemeral one is taken for a reply.
+        .per_ip(|ip| {
+            Rule::new()
+                .ip(ip)
+                .in_range(Sport, 0..=FIRST_EPHEMERAL_PORT - 1)
+                .in_range(Dport, FIRST_EPHEMERAL_PORT..=u16::MAX)
+                .in_set([way.interface()], MIDSTREAM)
+                .not_in_set(reverse_flow(ip), replies(ip))
+                .goto(Way::new(opposite, true).pass())
+        })
+        .per_ip(|ip| Rule::new().update(replies(ip), reverse_flow(ip)));
+    if way.direction == Direction::Egress {
+        rules = rules.per_ip(|ip| Rule::new().update(versioned(SENDERS, ip), sender(ip)));
+    }
+    rules.rule(Rule::new().accept()).chain()
+}
+
+fn known() -> Chain {
+    const ARP: u16 = 0x0806;
+    const IP: [u16; 2] = [0x0800, 0x86dd];
+    /// Echo reply, destination unreachable, time exceeded and parameter problem.
+    const ICMP_ANSWERS: [u8; 4] = [0, 3, 11, 12];
+    Rules::default()
+        .rule(Rule::new().eq(EtherType, ARP).accept())
+        .rule(Rule::new().ne(EtherType, IP[0]).ne(EtherType, IP[1]).drop())
+        .rule(Rule::new().tcp_not_opening().accept())
+        .rule(Rule::new().one_of(IcmpType, ICMP_ANSWERS).accept())
+        .rule(Rule::new().ne(Icmpv6Type, ICMPV6_ECHO_REQUEST).accept())
+        .per_ip(|ip| Rule::new().later_fragment(ip).accept())
+        .chain()
+}
+
+const ICMP_ECHO_REQUEST: u8 = 8;
+const ICMPV6_ECHO_REQUEST: u8 = 128;
+
+fn deny() -> Chain {
+    let count =
+        |rule: Rule, ip, port| rule.update_counting(versioned(DENIED, ip), attempt(ip, port));
+    Rules::default()
+        .per_ip(|ip| count(Rule::new().one_of(L4proto, [TCP, UDP, SCTP]), ip, Dport))
+        .per_ip(|ip| {
+            let ping = match ip {
+                Ip::V4 => Rule::new().eq(IcmpType, ICMP_ECHO_REQUEST),
+                Ip::V6 => Rule::new().eq(Icmpv6Type, ICMPV6_ECHO_REQUEST),
+            };
+            count(ping, ip, Field::Zero(Type::Port))
+        })
+        .rule(Rule::new().drop())
+        .chain()
+}
+
+fn from_container() -> Rule {
+    Rule::new().starts_with(Iifname, PORT_PREFIX)
+}
+
+fn tracked() -> Rule {
+    Rule::new().none_of(L4proto, UNTRACKED)
+}
+
+const fn replies(direction: Direction) -> &'static str {
+    match direction {
+        Direction::Ingress => INGRESS_REPLIES,
+        Direction::Egress => EGRESS_REPLIES,
+    }
+}
+
+const fn flow(ip: Ip) -> [Field; 5] {
+    [Saddr(ip), Daddr(ip), L4proto, Sport, Dport]
+}
+
+const fn reverse_flow(ip: Ip) -> [Field; 5] {
+    [Daddr(ip), Saddr(ip), L4proto, Dport, Sport]
+}
+
+const fn sender(ip: Ip) -> [Field; 3] {
+    [Saddr(ip), L4proto, Sport]
+}
+
+const fn attempt(ip: Ip, port: Field) -> [Field; 4] {
+    [Saddr(ip), Daddr(ip), L4proto, port]
+}

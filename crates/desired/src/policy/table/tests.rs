@@ -1,0 +1,401 @@
+//! That the table gives the verdicts of [`compile`], and what a change of its inputs costs.
+
+use std::net::IpAddr;
+
+use proptest::prelude::*;
+use proptest::sample::select;
+use serde_json::{Value as Json, json};
+use weft_wire::MacAddr;
+
+use super::*;
+use crate::nft::{Change, Data, Rule, Step, Test, Value, Verdict, diff};
+use crate::policy::script::Interface;
+use crate::policy::{self, Labels, Packet, Policy, Protocol, compile, denied};
+
+fn labels(text: &str) -> Labels {
+    let pairs = text
+        .split_whitespace()
+        .filter_map(|pair| pair.split_once('='));
+    pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
+}
+
+fn addresses(n: u16) -> [IpAddr; 2] {
+    let [high, low] = n.to_be_bytes();
+    [
+        [10, 32, high, low].into(),
+        [0xfd57, 0, 0, 0, 0, 0, 0, n].into(),
+    ]
+}
+
+fn container(n: u16, text: Option<&str>, is_local: bool) -> Arc<Container> {
+    Arc::new(Container {
+        labels: text.map(labels),
+        addresses: addresses(n).into(),
+        port: is_local.then(|| format!("weftpl{n}")),
+    })
+}
+
+fn policy(namespace: &str, name: &str, spec: &Json) -> Arc<Policy> {
+    let metadata = json!({ "name": name, "namespace": namespace });
+    Arc::new(Policy::new(json!({ "metadata": metadata, "spec": spec })).unwrap())
+}
+
+fn app(name: &str) -> Json {
+    json!({ "matchLabels": { "app": name } })
+}
+
+fn inputs(policies: Vec<Arc<Policy>>, containers: Vec<Arc<Container>>) -> PolicyRules {
+    let mut rules = PolicyRules {
+        policies,
+        containers,
+        ..PolicyRules::default()
+    };
+    let interfaces = rules.containers.iter().filter_map(|container| {
+        let port = container.port.clone()?;
+        let [high, low] = port
+            .strip_prefix("weftpl")?
+            .parse::<u16>()
+            .ok()?
+            .to_be_bytes();
+        Some(Interface {
+            container: port.clone(),
+            port,
+            mac: MacAddr::from_bytes([2, 0, 0, 0, high, low]),
+            addresses: container.addresses.clone(),
+            is_up: true,
+        })
+    });
+    rules.host.interfaces = interfaces.collect();
+    rules
+}
+
+/// The numbers of chains, sets and rules that a transaction touches, and of elements.
+fn cost(before: &Table, after: &Table) -> (usize, usize) {
+    let size = |change: &Change<'_>| match change {
+        Change::AddElements(_, _, elements) => (0, elements.len()),
+        Change::DeleteElements(_, _, keys) => (0, keys.len()),
+        Change::AddRules(_, rules) => (rules.len(), 0),
+        _ => (1, 0),
+    };
+    let changes = diff(before, after);
+    changes
+        .iter()
+        .map(size)
+        .fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1))
+}
+
+#[test]
+fn a_change_costs_the_same_however_many_policies_and_containers_there_are() {
+    for count in [3, 500] {
+        let allowing = |n: u16, port: u16| {
+            let from = [app(&format!("a{}", n + 1)), app("monitor")]
+                .map(|one| json!({ "podSelector": one }));
+            let ingress = json!([{ "from": from, "ports": [{ "port": port }] }]);
+            let spec = json!({ "podSelector": app(&format!("a{n}")), "ingress": ingress });
+            policy("default", &format!("p{n}"), &spec)
+        };
+        let mut policies: Vec<_> = (0..count).map(|n| allowing(n, 80)).collect();
+        let mut containers: Vec<_> = (0..count)
+            .map(|n| container(n, Some(&format!("app=a{n}")), true))
+            .collect();
+        let mut builder = Builder::default();
+        let mut table = builder
+            .build(&inputs(policies.clone(), containers.clone()))
+            .unwrap();
+        let mut step = |policies: &[_], containers: &[_]| {
+            let after = builder
+                .build(&inputs(policies.to_vec(), containers.to_vec()))
+                .unwrap();
+            assert!(Arc::ptr_eq(
+                &table.chains["ingress/default/p0"],
+                &after.chains["ingress/default/p0"]
+            ));
+            let before = std::mem::replace(&mut table, after);
+            cost(&before, &table)
+        };
+
+        // Every policy allows it: two addresses, as registered ones and in the set of one selector.
+        containers.push(container(1000, Some("app=monitor"), false));
+        assert_eq!(step(&policies, &containers), (0, 4));
+        // The same for a local one, and its MAC, own addresses, number and port.
+        containers.push(container(1001, Some("app=a1"), true));
+        assert_eq!(step(&policies, &containers), (0, 15));
+        // One chain is flushed, and gets a rule for each peer and IP version.
+        policies[1] = allowing(1, 81);
+        assert_eq!(step(&policies, &containers), (5, 0));
+    }
+}
+
+#[test]
+fn only_a_port_that_was_up_unisolated_or_unfiltered_is_in_midstream() {
+    let closed = vec![policy("default", "p", &json!({}))];
+    let mut rules = inputs(closed, vec![container(1, Some(""), true)]);
+    let picks_up = |before: &Table, after: &Table| {
+        let is_it = |change: &Change<'_>| matches!(change, Change::AddElements(set, ..) if &***set == "midstream");
+        diff(before, after).iter().any(is_it)
+    };
+    let nothing = Table::new(TABLE);
+    assert!(picks_up(
+        &nothing,
+        &Builder::default().build(&rules).unwrap()
+    ));
+
+    let mut builder = Builder::default();
+    rules.host.interfaces[0].is_up = false;
+    let announced = builder.build(&rules).unwrap();
+    rules.host.interfaces[0].is_up = true;
+    let up = builder.build(&rules).unwrap();
+    assert!(!picks_up(&nothing, &announced) && !picks_up(&announced, &up));
+    // As after a firewall's flush.
+    assert!(picks_up(&nothing, &up));
+}
+
+#[test]
+fn the_sets_that_count_drops_are_those_that_are_read() {
+    let table = base::table();
+    for name in denied::DENIED_SETS.into_iter().chain(denied::SPOOFED_SETS) {
+        assert!(table.sets.contains_key(name), "{name}");
+    }
+}
+
+/// A packet of a flow between a local container and a peer.
+struct Frame<'a> {
+    way: Way,
+    port: &'a str,
+    peer: IpAddr,
+    listening: Option<(Protocol, u16)>,
+}
+
+impl Frame<'_> {
+    /// Only the fields that policies may read have a value.
+    fn read(&self, field: Field) -> Option<Value> {
+        let is_inbound = matches!(self.way.name(), "ingress" | "egress_reply");
+        match (field, is_inbound, self.way.is_reply) {
+            (Field::Oifname, true, _) | (Field::Iifname, false, _) => Some(self.port.into()),
+            (Field::Saddr(ip), true, _) | (Field::Daddr(ip), false, _)
+                if ip == Ip::of(self.peer) =>
+            {
+                Some(self.peer.into())
+            }
+            (Field::L4proto, ..) => Some(
+                self.listening
+                    .map_or(1, |(protocol, _)| protocol.number())
+                    .into(),
+            ),
+            (Field::Dport, _, false) | (Field::Sport, _, true) => Some(self.listening?.1.into()),
+            _ => None,
+        }
+    }
+
+    fn passes(&self, table: &Table) -> bool {
+        match table.sets[self.way.name()]
+            .elements
+            .get(&vec![self.port.into()])
+        {
+            Some(Some(Data::Verdict(verdict))) => self.follow(table, verdict).unwrap(),
+            _ => table.sets["isolated"]
+                .elements
+                .keys()
+                .all(|key| key[0] != self.port.into()),
+        }
+    }
+
+    /// Whether it passes; none if the verdict leads to no decision.
+    fn follow(&self, table: &Table, verdict: &Verdict) -> Option<bool> {
+        match verdict {
+            Verdict::Goto(chain) if *chain == self.way.pass() => Some(true),
+            Verdict::Jump(chain) if &**chain == "known" => None,
+            Verdict::Goto(chain) if &**chain == "deny" => Some(false),
+            Verdict::Drop => Some(false),
+            Verdict::Goto(chain) | Verdict::Jump(chain) => table.chains[chain]
+                .rules
+                .iter()
+                .find_map(|rule| self.run(table, rule)),
+            Verdict::Accept | Verdict::Return => panic!("{verdict:?}"),
+        }
+    }
+
+    fn run(&self, table: &Table, rule: &Rule) -> Option<bool> {
+        for step in &rule.steps {
+            let matches = match step {
+                Step::Verdict(verdict) => return self.follow(table, verdict),
+                Step::Ip(ip) => *ip == Ip::of(self.peer),
+                Step::Match {
+                    field,
+                    test,
+                    is_negated,
+                } => {
+                    let holds = match (test, self.read(*field)?) {
+                        (Test::Equal(expected), value) => *expected == value,
+                        (Test::Subnet(subnet), Value::Addr(addr)) => subnet.contains(addr),
+                        (Test::Range(range), Value::Number(number)) => range.contains(&number),
+                        other => panic!("{other:?}"),
+                    };
+                    holds != *is_negated
+                }
+                Step::Lookup {
+                    key,
+                    set,
+                    is_negated,
+                } => {
+                    let key: Option<Vec<_>> = key.iter().map(|field| self.read(*field)).collect();
+                    table.sets[set].elements.contains_key(&key?) != *is_negated
+                }
+                other => panic!("{other:?}"),
+            };
+            matches.then_some(())?;
+        }
+        None
+    }
+}
+
+/// Compares the table with [`compile`] for each local container, way, peer and port.
+fn assert_same_verdicts(table: &Table, rules: &PolicyRules) {
+    let containers: Vec<Container> = rules.containers.iter().map(|one| (**one).clone()).collect();
+    let verdicts = compile(
+        rules.policies.iter().map(AsRef::as_ref),
+        &containers,
+        &rules.namespaces,
+    );
+    let ports = [
+        (Protocol::Tcp, 80),
+        (Protocol::Tcp, 81),
+        (Protocol::Udp, 53),
+        (Protocol::Udp, 54),
+    ];
+    let ports = || ports.into_iter().map(Some).chain([None]);
+    for (container, port) in containers
+        .iter()
+        .filter_map(|one| Some((one, one.port.as_ref()?)))
+    {
+        for (way, peer) in Way::ALL.into_iter().flat_map(|way| {
+            (0..=CONTAINERS)
+                .flat_map(addresses)
+                .map(move |peer| (way, peer))
+        }) {
+            for listening in
+                ports().filter(|port| !way.is_reply || matches!(port, Some((Protocol::Udp, _))))
+            {
+                let (from, to) = match way.direction {
+                    Direction::Ingress => (peer, container.addresses[0]),
+                    Direction::Egress => (container.addresses[0], peer),
+                };
+                let packet = Packet {
+                    from,
+                    to,
+                    port: listening,
+                };
+                let is_allowed = match verdicts.judge(&packet) {
+                    policy::Verdict::Allowed => true,
+                    policy::Verdict::Denied(ends) => {
+                        ends.iter().all(|end| end.direction != way.direction)
+                    }
+                };
+                let frame = Frame {
+                    way,
+                    port,
+                    peer,
+                    listening,
+                };
+                assert_eq!(frame.passes(table), is_allowed, "{way:?} {packet:?}");
+            }
+        }
+    }
+}
+
+const CONTAINERS: u16 = 4;
+
+#[derive(Debug, Clone)]
+enum Event {
+    /// Two policies may have one id, so each has a slot.
+    Policy(u8, Option<Arc<Policy>>),
+    Container(u16, Option<Arc<Container>>),
+    Namespace(&'static str, &'static str),
+}
+
+fn any_policy() -> impl Strategy<Value = Arc<Policy>> {
+    let not_a =
+        json!({ "matchExpressions": [{ "key": "app", "operator": "NotIn", "values": ["a"] }] });
+    let peers = vec![
+        json!({ "podSelector": app("a") }),
+        json!({ "podSelector": not_a }),
+        json!({ "namespaceSelector": { "matchLabels": { "team": "x" } } }),
+        json!({ "namespaceSelector": {}, "podSelector": app("b") }),
+        json!({ "ipBlock": { "cidr": "10.32.0.0/29", "except": ["10.32.0.2/31"] } }),
+        json!({ "ipBlock": { "cidr": "::/0" } }),
+    ];
+    let ports = vec![
+        json!({ "port": 80 }),
+        json!({ "port": "web" }),
+        json!({ "protocol": "UDP" }),
+        json!({ "protocol": "UDP", "port": 50, "endPort": 53 }),
+        json!({ "protocol": "UDP", "port": "dns" }),
+    ];
+    let some = |items: &Vec<Json>| prop::collection::vec(select(items.clone()), 0..3);
+    let rules = |key: &'static str| {
+        let rule = (some(&peers), some(&ports))
+            .prop_map(move |(peers, ports)| json!({ key: peers, "ports": ports }));
+        prop::collection::vec(rule, 0..3)
+    };
+    let id = (select(vec!["default", "shop"]), select(vec!["p", "q"]));
+    let types = select(vec![
+        json!(["Ingress"]),
+        json!(["Egress"]),
+        json!(["Ingress", "Egress"]),
+    ]);
+    let pods = select(vec![json!({}), app("a"), app("b")]);
+    (id, pods, types, rules("from"), rules("to")).prop_map(|((namespace, name), pods, types, ingress, egress)| {
+        let spec = json!({ "podSelector": pods, "policyTypes": types, "ingress": ingress, "egress": egress });
+        policy(namespace, name, &spec)
+    })
+}
+
+fn any_event() -> impl Strategy<Value = Event> {
+    let labels = select(vec![
+        None,
+        Some(""),
+        Some("app=a"),
+        Some("app=a weft.ports=web=80,dns=53/udp"),
+        Some("app=b weft.ports=web=81,dns=54/udp"),
+        Some("app=b weft.namespace=shop weft.ports=web=80"),
+        Some("weft.namespace=shop weft.absent="),
+    ]);
+    let state = prop::option::weighted(0.8, (labels, prop::bool::weighted(0.7)));
+    prop_oneof![
+        3 => (0..3_u8, prop::option::weighted(0.8, any_policy())).prop_map(|(slot, policy)| Event::Policy(slot, policy)),
+        4 => (0..CONTAINERS, state).prop_map(|(n, state)| {
+            Event::Container(n, state.map(|(labels, is_local)| container(n, labels, is_local)))
+        }),
+        1 => (select(vec!["default", "shop"]), select(vec!["team=x", ""])).prop_map(|(name, labels)| Event::Namespace(name, labels)),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
+
+    #[test]
+    fn a_table_built_step_by_step_equals_one_built_at_once_and_gives_the_verdicts(
+        events in prop::collection::vec(any_event(), 1..30),
+    ) {
+        let (mut policies, mut containers, mut namespaces) = (BTreeMap::new(), BTreeMap::new(), Namespaces::new());
+        let mut builder = Builder::default();
+        for event in events {
+            match event {
+                Event::Policy(slot, policy) => drop(policies.insert(slot, policy)),
+                Event::Container(n, container) => drop(containers.insert(n, container)),
+                Event::Namespace(name, text) => drop(namespaces.insert(name.to_owned(), labels(text))),
+            }
+            let mut rules = inputs(
+                policies.values().flatten().cloned().collect(),
+                containers.values().flatten().cloned().collect(),
+            );
+            rules.namespaces = Arc::new(namespaces.clone());
+            let table = builder.build(&rules);
+            prop_assert_eq!(&table, &Builder::with_hasher(builder.hasher.clone()).build(&rules));
+            prop_assert_eq!(table.is_none(), rules.policies.is_empty());
+            if let Some(table) = table {
+                assert_same_verdicts(&table, &rules);
+            }
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! The table's rules, and what a change of its inputs costs.
+
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::*;
+use crate::nft::{Change, diff};
+use crate::policy::Labels;
+use crate::service::object::tests::service;
+
+fn backend(app: &str, health: &str, addresses: &[&str]) -> Arc<Container> {
+    let labels = [("app", app), ("weft.health", health)];
+    Arc::new(Container {
+        labels: Some(Labels::from(
+            labels.map(|(k, v)| (k.to_owned(), v.to_owned())),
+        )),
+        addresses: addresses.iter().map(|text| addr(text)).collect(),
+        port: None,
+    })
+}
+
+fn addr(text: &str) -> IpAddr {
+    text.parse().unwrap()
+}
+
+fn rules(services: &[serde_json::Value], reached: &[Arc<Container>]) -> ServiceRules {
+    ServiceRules {
+        services: services
+            .iter()
+            .map(|more| Arc::new(service(more).unwrap()))
+            .collect(),
+        reached: reached.to_vec(),
+        ..ServiceRules::default()
+    }
+}
+
+#[test]
+fn connections_are_spread_by_family_and_refused_where_nobody_serves() {
+    let backends = [
+        backend("web", "healthy", &["10.32.0.1"]),
+        backend("web", "healthy", &["10.32.0.2"]),
+        backend("web", "starting", &["10.32.0.3", "fd57::3"]),
+    ];
+    let mut builder = Builder::default();
+    let table = builder.build(&rules(&[json!({})], &backends)).unwrap();
+    let choice = Map::inline([(0_u32, addr("10.32.0.1")), (1, addr("10.32.0.2"))]);
+    let choice = Source::Map(Field::Random(2), choice);
+    let expected = [
+        Rule::new()
+            .tcp()
+            .eq(Field::Dport, 80_u16)
+            .dnat(Ip::V4, choice, 8080),
+        Rule::new().reject_with_reset(),
+        Rule::new().reject(),
+    ];
+    assert_eq!(table.chains["to_web_ip"].rules, expected);
+    assert_eq!(table.chains["to_web_ip6"].rules, expected[1..]);
+    assert_eq!(builder.marks(), [].into());
+    assert_eq!(builder.build(&rules(&[], &backends)), None);
+}
+
+#[test]
+fn udp_flows_are_marked_by_their_backend() {
+    let dns = json!({ "ports": [{ "protocol": "udp", "port": 53, "target": 5353 }] });
+    let backends = [backend("web", "healthy", &["10.32.0.1", "fd57::"])];
+    let mut builder = Builder::default();
+    let table = builder.build(&rules(&[dns], &backends)).unwrap();
+    assert_eq!(builder.marks(), [1, 0x0a20_0001].into());
+    let rule = Rule::new().udp().eq(Field::Dport, 53_u16);
+    let by_mark = Source::Map(Field::CtMark, Map::inline([(1_u32, addr("fd57::"))]));
+    let expected = [
+        rule.clone().set(Field::CtMark, at_random(&[1_u32])),
+        rule.dnat(Ip::V6, by_mark, 5353),
+    ];
+    assert_eq!(table.chains["to_web_ip6"].rules[..2], expected);
+}
+
+#[test]
+fn of_two_services_with_one_address_the_first_counts() {
+    let zoo = json!({ "name": "zoo", "addresses": ["10.32.0.9/16"] });
+    let table = Builder::default()
+        .build(&rules(&[json!({}), zoo], &[]))
+        .unwrap();
+    let targets: Vec<_> = table.sets["services_ip"].elements.values().collect();
+    assert_eq!(targets, [&Some(Verdict::Goto("to_web_ip".into()).into())]);
+}
+
+fn numbered(n: u16, app: u16) -> serde_json::Value {
+    json!({
+        "name": format!("s{n:03}"), "labels": { "app": format!("a{app}") },
+        "addresses": [format!("10.33.{}.{}/12", n / 256, n % 256)],
+        "ports": [{ "port": 80, "target": 80 }, { "protocol": "udp", "port": 53, "target": 53 }],
+    })
+}
+
+fn numbered_backend(n: u16, app: u16, health: &str) -> Arc<Container> {
+    backend(
+        &format!("a{app}"),
+        health,
+        &[&format!("10.32.{}.{}", n / 256, n % 256)],
+    )
+}
+
+#[test]
+fn a_drain_rewrites_one_chain_however_many_services_there_are() {
+    let services: Vec<_> = (0..500).map(|n| numbered(n, n)).collect();
+    let backends: Vec<_> = (0..1000)
+        .map(|n| numbered_backend(n, n / 2, "healthy"))
+        .collect();
+    let mut rules = rules(&services, &backends);
+    let mut builder = Builder::default();
+    let before = builder.build(&rules).unwrap();
+    rules.reached.push(numbered_backend(1000, 999, "healthy"));
+    assert!(Arc::ptr_eq(&builder.build(&rules).unwrap(), &before));
+
+    rules.reached[14] = numbered_backend(14, 7, "no");
+    let after = builder.build(&rules).unwrap();
+    let changes = diff(&before, &after);
+    assert!(
+        matches!(changes[..], [Change::FlushChain(name), Change::AddRules(..)] if &**name == "to_s007_ip"),
+        "{changes:?}"
+    );
+    assert!(Arc::ptr_eq(
+        &before.chains["to_s008_ip"],
+        &after.chains["to_s008_ip"]
+    ));
+}
+
+proptest! {
+    #[test]
+    fn a_table_built_step_by_step_equals_one_built_at_once(
+        steps in prop::collection::vec((0..6_u8, 0..4_u16, 0..3_u16), 1..40),
+    ) {
+        let (mut services, mut containers) = (BTreeMap::new(), BTreeMap::new());
+        let mut builder = Builder::default();
+        for (what, n, app) in steps {
+            match what {
+                0 => drop(services.insert(n, Arc::new(service(&numbered(n, app)).unwrap()))),
+                1 => drop(services.remove(&n)),
+                2 => drop(containers.insert(n, (true, numbered_backend(n, app, "healthy")))),
+                3 => drop(containers.insert(n, (true, numbered_backend(n, app, "no")))),
+                4 => drop(containers.entry(n).and_modify(|(is_reached, _)| *is_reached ^= true)),
+                _ => drop(containers.remove(&n)),
+            }
+            let of = |reach: bool| {
+                let chosen = containers.values().filter(|(is_reached, _)| *is_reached == reach);
+                chosen.map(|(_, container)| container.clone()).collect()
+            };
+            let rules = ServiceRules {
+                services: services.values().cloned().collect(),
+                reached: of(true),
+                lost: of(false),
+                is_complete: true,
+            };
+            let mut fresh = Builder::default();
+            prop_assert_eq!(builder.build(&rules), fresh.build(&rules));
+            prop_assert_eq!(builder.marks(), fresh.marks());
+        }
+    }
+}
