@@ -52,6 +52,7 @@ pub mod netns;
 mod netns_lookup;
 mod nfnetlink;
 mod nft;
+pub mod nftables;
 mod notices;
 pub mod overlap;
 pub mod ownership;

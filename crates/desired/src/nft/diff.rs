@@ -15,9 +15,9 @@ pub enum Change<'a> {
     /// Deletes elements of a set.
     DeleteElements(&'a Name, &'a Set, Vec<&'a Key>),
     /// Deletes a set with its elements.
-    DeleteSet(&'a Name),
+    DeleteSet(&'a Name, &'a Set),
     /// Deletes an empty chain.
-    DeleteChain(&'a Name),
+    DeleteChain(&'a Name, Option<Base>),
     /// Adds an empty chain.
     AddChain(&'a Name, Option<Base>),
     /// Adds a set, without its elements.
@@ -51,9 +51,9 @@ pub fn diff<'a>(before: &'a Table, after: &'a Table) -> Vec<Change<'a>> {
         let stays = old
             .zip(new)
             .is_some_and(|(old, new)| has_same_base(old, new));
-        if old.is_some() {
+        if let Some(old) = old {
             changes.push(Change::FlushChain(name));
-            changes.extend((!stays).then_some(Change::DeleteChain(name)));
+            changes.extend((!stays).then_some(Change::DeleteChain(name, old.base)));
         }
         if let Some(new) = new {
             changes.extend((!stays).then_some(Change::AddChain(name, new.base)));
@@ -66,15 +66,7 @@ pub fn diff<'a>(before: &'a Table, after: &'a Table) -> Vec<Change<'a>> {
             !may_hold_chain && new.is_some_and(|new| new.is_declared_as(old))
         });
         if let (Some(old), None) = (old, kept) {
-            // Some kernels release the chains of a deleted map only after the transaction.
-            if old.data == Some(Type::Verdict) && !old.elements.is_empty() {
-                changes.push(Change::DeleteElements(
-                    name,
-                    old,
-                    old.elements.keys().collect(),
-                ));
-            }
-            changes.push(Change::DeleteSet(name));
+            changes.push(Change::DeleteSet(name, old));
         }
         if let Some(new) = new {
             changes.extend(kept.is_none().then_some(Change::AddSet(name, new)));
@@ -93,8 +85,8 @@ impl Change<'_> {
         match self {
             Self::FlushChain(_) => 0,
             Self::DeleteElements(..) => 1,
-            Self::DeleteSet(_) => 2,
-            Self::DeleteChain(_) => 3,
+            Self::DeleteSet(..) => 2,
+            Self::DeleteChain(..) => 3,
             Self::AddChain(..) => 4,
             Self::AddSet(..) => 5,
             // Rules come before elements: older kernels walk a verdict map for each rule that is bound to it.

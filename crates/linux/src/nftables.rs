@@ -1,0 +1,81 @@
+//! Writes and reads nftables over netlink.
+//!
+//! A [`TableWriter`] keeps one of weft's tables as a [`weft_desired::nft::Table`] describes it. Every function here
+//! blocks, and concerns the network namespace of the calling thread.
+//!
+//! ```text
+//!   writer ─▶ listing ──────────▶ socket      what the kernel holds, read only if another program may have changed it
+//!          ─▶ batch ─▶ rule ─▶ message        the difference, as one transaction
+//!          ─▶ watch                           the kernel's notices of other programs' changes
+//! ```
+//!
+//! The numbers of attributes and flags are those of `linux/netfilter/nf_tables.h`, without the prefix `NFTA_` or `NFT_`.
+
+mod batch;
+mod error;
+pub(crate) mod foreign;
+mod listing;
+mod message;
+mod rule;
+mod socket;
+mod values;
+mod watch;
+mod writer;
+
+use weft_desired::nft::{Element, TableId};
+
+pub use error::Error;
+use message::Messages;
+use socket::Socket;
+pub use writer::{Batches, Synced, TableWriter};
+
+/// Whether the kernel has nftables, and lets this process use it.
+pub fn is_available() -> bool {
+    Socket::open()
+        .and_then(|socket| listing::generation(&socket))
+        .is_ok()
+}
+
+/// Whether a table is there; false if that cannot be told.
+pub fn exists(table: TableId) -> bool {
+    let flags = Socket::open().and_then(|socket| listing::table_flags(&socket, table));
+    flags.is_ok_and(|flags| flags.is_some())
+}
+
+/// Deletes a table, if it is there.
+///
+/// # Errors
+/// The kernel refused; then the table is as it was.
+pub fn delete_table(table: TableId) -> Result<(), Error> {
+    TableWriter::new(table).sync(None).map(drop)
+}
+
+/// The elements of a named set; none if there is no such set.
+///
+/// # Errors
+/// The kernel refused to list them.
+pub fn elements(table: TableId, set: &str) -> Result<Vec<Element>, Error> {
+    if !exists(table) {
+        return Ok(Vec::new());
+    }
+    let listed = Socket::open().and_then(|socket| listing::elements(&socket, table, set));
+    listed.map_err(|errno| Error::unreadable(table, errno))
+}
+
+/// Deletes the tracked flows with this mark, so that their next packets are evaluated as new.
+pub fn forget_flows(mark: u32) {
+    /// `IPCTNL_MSG_CT_DELETE` of `NFNL_SUBSYS_CTNETLINK`.
+    const DELETE_FLOWS: u16 = (1 << 8) | 2;
+    const CTA_MARK: u16 = 8;
+    const CTA_MARK_MASK: u16 = 21;
+
+    let mut request = Messages::default();
+    request.message(DELETE_FLOWS, message::ACK, 0, |out| {
+        out.number(CTA_MARK, mark).number(CTA_MARK_MASK, u32::MAX);
+    });
+    // Where the kernel tracks no connections there is none to forget.
+    let _ = Socket::open().and_then(|socket| socket.ask(&request));
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,206 @@
+//! The framing of netfilter's netlink messages and their attributes.
+
+use std::iter;
+
+use nix::libc;
+use weft_desired::nft::Family;
+
+/// Bytes of `nlmsghdr`.
+const HEADER: usize = 16;
+/// Bytes of the `nfgenmsg` that follows it.
+const GENERAL: usize = 4;
+
+pub(super) const ACK: u16 = libc::NLM_F_ACK as u16;
+pub(super) const DUMP: u16 = libc::NLM_F_DUMP as u16;
+pub(super) const CREATE: u16 = libc::NLM_F_CREATE as u16;
+pub(super) const APPEND: u16 = libc::NLM_F_APPEND as u16;
+
+/// The type of the message that `libc` names `NFT_MSG_…`.
+pub(super) const fn nft(message: libc::c_int) -> u16 {
+    ((libc::NFNL_SUBSYS_NFTABLES << 8) | message) as u16
+}
+
+/// The number of a family (`NFPROTO_…`).
+pub(super) const fn family_number(family: Family) -> u8 {
+    (match family {
+        Family::Ip => libc::NFPROTO_IPV4,
+        Family::Ip6 => libc::NFPROTO_IPV6,
+        Family::Inet => libc::NFPROTO_INET,
+        Family::Bridge => libc::NFPROTO_BRIDGE,
+    }) as u8
+}
+
+/// Requests as they are sent, numbered from 1.
+#[derive(Debug, Default)]
+pub(super) struct Messages {
+    pub(super) bytes: Vec<u8>,
+    count: u32,
+}
+
+impl Messages {
+    /// Appends a request with the attributes that `body` writes.
+    pub(super) fn message(
+        &mut self,
+        kind: u16,
+        flags: u16,
+        family: u8,
+        body: impl FnOnce(&mut Writer<'_>),
+    ) {
+        self.count += 1;
+        let start = self.bytes.len();
+        self.bytes
+            .extend(header(kind, flags, self.count, [family, 0, 0, 0]));
+        body(&mut Writer(&mut self.bytes));
+        let length = (self.bytes.len() - start) as u32;
+        self.bytes[start..start + 4].copy_from_slice(&length.to_ne_bytes());
+    }
+}
+
+/// The messages that begin and end a transaction; their number is 0.
+pub(super) fn batch_marks() -> [Vec<u8>; 2] {
+    let general = [0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8];
+    [libc::NFNL_MSG_BATCH_BEGIN, libc::NFNL_MSG_BATCH_END]
+        .map(|kind| header(kind as u16, 0, 0, general))
+}
+
+fn header(kind: u16, flags: u16, sequence: u32, general: [u8; GENERAL]) -> Vec<u8> {
+    [
+        &((HEADER + GENERAL) as u32).to_ne_bytes()[..],
+        &kind.to_ne_bytes(),
+        &(flags | libc::NLM_F_REQUEST as u16).to_ne_bytes(),
+        &sequence.to_ne_bytes(),
+        &[0; 4],
+        &general,
+    ]
+    .concat()
+}
+
+/// Appends attributes. Each must stay below 64 KiB.
+#[derive(Debug)]
+pub(super) struct Writer<'a>(pub(super) &'a mut Vec<u8>);
+
+impl Writer<'_> {
+    pub(super) fn bytes(&mut self, kind: u16, value: &[u8]) -> &mut Self {
+        self.attribute(kind, |out| out.0.extend_from_slice(value))
+    }
+
+    pub(super) fn number(&mut self, kind: u16, value: u32) -> &mut Self {
+        self.bytes(kind, &value.to_be_bytes())
+    }
+
+    pub(super) fn text(&mut self, kind: u16, value: &str) -> &mut Self {
+        self.attribute(kind, |out| out.0.extend(value.bytes().chain([0])))
+    }
+
+    pub(super) fn nested(&mut self, kind: u16, body: impl FnOnce(&mut Self)) -> &mut Self {
+        self.attribute(kind | libc::NLA_F_NESTED as u16, body)
+    }
+
+    /// A nested attribute whose content is encoded already.
+    pub(super) fn encoded(&mut self, kind: u16, attributes: &[u8]) -> &mut Self {
+        self.bytes(kind | libc::NLA_F_NESTED as u16, attributes)
+    }
+
+    fn attribute(&mut self, kind: u16, body: impl FnOnce(&mut Self)) -> &mut Self {
+        let start = self.0.len();
+        self.0.extend([0, 0]);
+        self.0.extend(kind.to_ne_bytes());
+        body(self);
+        let length = self.0.len() - start;
+        self.0[start..start + 2].copy_from_slice(&(length as u16).to_ne_bytes());
+        self.0.resize(start + length.next_multiple_of(4), 0);
+        self
+    }
+}
+
+/// A message from the kernel.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Message<'a> {
+    pub(super) kind: u16,
+    pub(super) flags: u16,
+    pub(super) sequence: u32,
+    /// In a notice, the socket that asked for the change.
+    pub(super) port: u32,
+    payload: &'a [u8],
+}
+
+impl<'a> Message<'a> {
+    /// The messages of a datagram; the last may be cut short.
+    pub(super) fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = Self> {
+        iter::from_fn(move || {
+            let length = u32::from_ne_bytes(array(bytes, 0)?) as usize;
+            let message = Self {
+                kind: u16::from_ne_bytes(array(bytes, 4)?),
+                flags: u16::from_ne_bytes(array(bytes, 6)?),
+                sequence: u32::from_ne_bytes(array(bytes, 8)?),
+                port: u32::from_ne_bytes(array(bytes, 12)?),
+                payload: bytes.get(HEADER..length.min(bytes.len()))?,
+            };
+            bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
+            Some(message)
+        })
+    }
+
+    /// The error number, or 0, of a message that ends an answer.
+    pub(super) fn status(self) -> Option<i32> {
+        let is_last = matches!(self.kind.into(), libc::NLMSG_ERROR | libc::NLMSG_DONE);
+        is_last.then(|| {
+            array(self.payload, 0)
+                .map_or(0, i32::from_ne_bytes)
+                .saturating_neg()
+        })
+    }
+
+    pub(super) fn family(self) -> u8 {
+        self.payload.first().copied().unwrap_or_default()
+    }
+
+    pub(super) fn attributes(self) -> Attributes<'a> {
+        Attributes(self.payload.get(GENERAL..).unwrap_or_default())
+    }
+}
+
+/// Attributes from the kernel. One that is missing or malformed reads as empty.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Attributes<'a>(pub(super) &'a [u8]);
+
+impl<'a> Attributes<'a> {
+    /// Each attribute's type and content.
+    pub(super) fn iter(self) -> impl Iterator<Item = (u16, Self)> {
+        let mut bytes = self.0;
+        iter::from_fn(move || {
+            let length = usize::from(u16::from_ne_bytes(array(bytes, 0)?));
+            let kind = u16::from_ne_bytes(array(bytes, 2)?) & libc::NLA_TYPE_MASK as u16;
+            let value = bytes.get(4..length)?;
+            bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
+            Some((kind, Self(value)))
+        })
+    }
+
+    pub(super) fn get(self, wanted: u16) -> Self {
+        let found = self.iter().find(|(kind, _)| *kind == wanted);
+        found.map(|(_, value)| value).unwrap_or_default()
+    }
+
+    pub(super) fn number(self, kind: u16) -> Option<u32> {
+        array(self.get(kind).0, 0).map(u32::from_be_bytes)
+    }
+
+    pub(super) fn long(self, kind: u16) -> Option<u64> {
+        array(self.get(kind).0, 0).map(u64::from_be_bytes)
+    }
+
+    pub(super) fn text(self, kind: u16) -> String {
+        text(self.get(kind).0)
+    }
+}
+
+/// The text before the first zero.
+pub(super) fn text(bytes: &[u8]) -> String {
+    let text = bytes.split(|byte| *byte == 0).next().unwrap_or_default();
+    String::from_utf8_lossy(text).into_owned()
+}
+
+fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..)?.first_chunk().copied()
+}

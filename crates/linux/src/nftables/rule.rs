@@ -1,0 +1,476 @@
+//! Compiles a rule to the kernel's expressions.
+//!
+//! They are the ones that `nft --debug=netlink` shows for the same rule, so that every version of `nft` can print it.
+//! Each expression numbers its attributes from 1, in the order of its `enum nft_…_attributes`.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use nix::libc;
+use weft_desired::nft::{
+    Data, Family, Field, Ip, Map, Rule, Set, Source, Step, Test, Type, Value, protocol,
+};
+
+use super::error::{Cause, Feature};
+use super::message::Writer;
+use super::values::{encode, is_in_host_order, length, write_value, write_verdict};
+
+/// The name from which the kernel makes that of an anonymous set.
+pub(super) const ANONYMOUS_SET: &str = "__set%d";
+
+const VERDICT_REGISTER: u32 = libc::NFT_REG_VERDICT as u32;
+/// The first of the registers of 32 bits; a longer value runs on into the next ones.
+const REGISTER: u32 = libc::NFT_REG32_00 as u32;
+/// The first register behind an IPv6 address in [`REGISTER`].
+const PORT_REGISTER: u32 = REGISTER + 4;
+
+pub(super) const FIB_SADDR: u32 = 1;
+const FIB_DADDR: u32 = 1 << 1;
+pub(super) const FIB_IIF: u32 = 1 << 3;
+const FIB_PRESENT: u32 = 1 << 5;
+const FIB_RESULT_OIF: u32 = 1;
+const FIB_RESULT_ADDRTYPE: u32 = 3;
+const NAT_RANGE_PROTO_SPECIFIED: u32 = 2;
+
+/// A rule as the kernel takes it.
+#[derive(Debug)]
+pub(super) struct Compiled {
+    family: Family,
+    /// The encoded list of expressions.
+    pub(super) expressions: Vec<u8>,
+    /// The anonymous sets that must be added before it, with ids from `first_id` on.
+    pub(super) sets: Vec<Set>,
+    first_id: u32,
+    /// The optional parts of the kernel that it uses.
+    pub(super) features: Vec<Feature>,
+    /// What the matches so far have established about the packet.
+    ether_type: Option<u16>,
+    transport: Option<u8>,
+}
+
+/// Compiles a rule for a table of this family. Its anonymous sets are numbered from `first_id`.
+pub(super) fn compile(rule: &Rule, family: Family, first_id: u32) -> Result<Compiled, Cause> {
+    let mut compiled = Compiled {
+        family,
+        expressions: Vec::new(),
+        sets: Vec::new(),
+        first_id,
+        features: Vec::new(),
+        ether_type: None,
+        transport: None,
+    };
+    for step in &rule.steps {
+        compiled.step(step)?;
+    }
+    Ok(compiled)
+}
+
+/// The user data by which a rule is recognised in a listing: a note of a type that `nft` ignores, with a hash. Another
+/// release may compile the rule differently, so it has other fingerprints.
+pub(super) fn fingerprint(rule: &Rule) -> Vec<u8> {
+    let mut hasher = DefaultHasher::new();
+    (env!("CARGO_PKG_VERSION"), rule).hash(&mut hasher);
+    [&[b'w', 8][..], &hasher.finish().to_ne_bytes()].concat()
+}
+
+impl Compiled {
+    fn step(&mut self, step: &Step) -> Result<(), Cause> {
+        match step {
+            Step::Ip(ip) => self.require_ip(*ip),
+            Step::Match {
+                field,
+                test,
+                is_negated,
+            } => self.test(*field, test, *is_negated)?,
+            Step::Lookup {
+                key,
+                set,
+                is_negated,
+            } => {
+                self.load(key);
+                self.lookup((set, None), None, *is_negated);
+            }
+            Step::Record {
+                key,
+                set,
+                refreshes,
+                counts,
+            } => {
+                self.load(key);
+                self.features
+                    .extend(Feature::of_expression("counter").filter(|_| *counts));
+                self.expression("dynset", |out| {
+                    out.text(1, set)
+                        .number(3, u32::from(*refreshes))
+                        .number(4, REGISTER);
+                    if *counts {
+                        out.nested(7, |out| {
+                            out.text(1, "counter").encoded(2, &[]);
+                        });
+                    }
+                });
+            }
+            Step::Assign(field, source) => {
+                self.source(field.kind(), source)?;
+                if *field == Field::Priority {
+                    self.numbers(
+                        "meta",
+                        &[(2, libc::NFT_META_PRIORITY as u32), (3, REGISTER)],
+                    );
+                } else if *field == Field::CtMark {
+                    self.numbers("ct", &[(2, libc::NFT_CT_MARK as u32), (4, REGISTER)]);
+                } else {
+                    return Err(Cause::Invalid(format!("{field:?} cannot be set")));
+                }
+            }
+            Step::Vmap(field, map) => self.map(*field, map, Type::Verdict, VERDICT_REGISTER),
+            Step::Counter => self.numbers("counter", &[]),
+            Step::Notrack => self.numbers("notrack", &[]),
+            Step::Masquerade => self.numbers("masq", &[]),
+            Step::Snat(addr) => {
+                let ip = Ip::of(*addr);
+                self.source(Type::Addr(ip), &(*addr).into())?;
+                self.numbers(
+                    "nat",
+                    &[
+                        (1, libc::NFT_NAT_SNAT as u32),
+                        (2, nfproto(ip).into()),
+                        (3, REGISTER),
+                    ],
+                );
+            }
+            Step::Dnat { ip, addr, port } => {
+                self.source(Type::Addr(*ip), addr)?;
+                self.immediate(PORT_REGISTER, &port.to_be_bytes());
+                self.numbers(
+                    "nat",
+                    &[
+                        (1, libc::NFT_NAT_DNAT as u32),
+                        (2, nfproto(*ip).into()),
+                        (3, REGISTER),
+                        (5, PORT_REGISTER),
+                        (7, NAT_RANGE_PROTO_SPECIFIED),
+                    ],
+                );
+            }
+            Step::Reject => self.reject(
+                libc::NFT_REJECT_ICMPX_UNREACH,
+                libc::NFT_REJECT_ICMPX_PORT_UNREACH,
+            ),
+            Step::RejectWithReset => {
+                self.require_transport(protocol::TCP);
+                self.reject(libc::NFT_REJECT_TCP_RST, 0);
+            }
+            Step::Verdict(verdict) => self.expression("immediate", |out| {
+                write_verdict(out.number(1, VERDICT_REGISTER), 2, verdict);
+            }),
+        }
+        Ok(())
+    }
+
+    fn test(&mut self, field: Field, test: &Test, is_negated: bool) -> Result<(), Cause> {
+        let kind = field.kind();
+        let operator = if is_negated {
+            libc::NFT_CMP_NEQ
+        } else {
+            libc::NFT_CMP_EQ
+        };
+        self.load(&[field]);
+        match test {
+            Test::Equal(value) => {
+                self.compare(operator, &encode(kind, value)?);
+                if let (Field::L4proto, Value::Number(number), false) = (field, value, is_negated) {
+                    self.transport = u8::try_from(*number).ok();
+                }
+            }
+            // Only as many bytes are compared as are given.
+            Test::StartsWith(prefix) => self.compare(operator, prefix.as_bytes()),
+            Test::Subnet(cidr) => {
+                let network = encode(kind, &cidr.subnet().addr().into())?;
+                if usize::from(cidr.prefix()) < network.len() * 8 {
+                    let mask = !(u128::MAX >> cidr.prefix());
+                    self.mask(&mask.to_be_bytes()[..network.len()]);
+                }
+                self.compare(operator, &network);
+            }
+            Test::Range(range) => self.range(kind, *range.start(), *range.end(), is_negated)?,
+            Test::Masked { mask, value } => {
+                self.mask(&encode(kind, &(*mask).into())?);
+                self.compare(operator, &encode(kind, &(*value).into())?);
+            }
+            Test::OneOf(values) => {
+                let set = self.anonymous(Set::new([kind]).with_keys(values.iter().cloned()));
+                self.lookup(set, None, is_negated);
+            }
+        }
+        Ok(())
+    }
+
+    fn range(&mut self, kind: Type, first: u32, last: u32, is_negated: bool) -> Result<(), Cause> {
+        // The kernel compares bytes, so the highest must come first.
+        if is_in_host_order(kind) {
+            let hton = libc::NFT_BYTEORDER_HTON as u32;
+            self.numbers(
+                "byteorder",
+                &[(1, REGISTER), (2, REGISTER), (3, hton), (4, 4), (5, 4)],
+            );
+        }
+        let bound = |number: u32| encode(Type::Bytes(length(kind) as u8), &number.into());
+        let (from, to) = (bound(first)?, bound(last)?);
+        if is_negated {
+            self.expression("range", |out| {
+                write_value(
+                    out.number(1, REGISTER)
+                        .number(2, libc::NFT_RANGE_NEQ as u32),
+                    3,
+                    &from,
+                );
+                write_value(out, 4, &to);
+            });
+            return Ok(());
+        }
+        let has_end = to.iter().any(|byte| *byte != u8::MAX);
+        if first > 0 || !has_end {
+            self.compare(libc::NFT_CMP_GTE, &from);
+        }
+        if has_end {
+            self.compare(libc::NFT_CMP_LTE, &to);
+        }
+        Ok(())
+    }
+
+    /// Loads fields into consecutive registers, after the matches for the protocols that they imply.
+    fn load(&mut self, key: &[Field]) {
+        for field in key {
+            self.require_protocols(*field);
+        }
+        let mut register = REGISTER;
+        for field in key {
+            self.load_into(register, *field);
+            register += length(field.kind()).div_ceil(4) as u32;
+        }
+    }
+
+    fn load_into(&mut self, register: u32, field: Field) {
+        const LINK: i32 = libc::NFT_PAYLOAD_LL_HEADER;
+        const NETWORK: i32 = libc::NFT_PAYLOAD_NETWORK_HEADER;
+        const TRANSPORT: i32 = libc::NFT_PAYLOAD_TRANSPORT_HEADER;
+        let length = length(field.kind());
+        let payload = |base: i32, offset| {
+            (
+                "payload",
+                vec![(2, base as u32), (3, offset), (4, length as u32)],
+            )
+        };
+        let keyed = |name, key: i32| (name, vec![(2, key as u32)]);
+        let fib = |result, flags| ("fib", vec![(2, result), (3, flags)]);
+        let (name, mut attributes) = match field {
+            Field::Iifname => keyed("meta", libc::NFT_META_IIFNAME),
+            Field::Oifname => keyed("meta", libc::NFT_META_OIFNAME),
+            Field::Iif => keyed("meta", libc::NFT_META_IIF),
+            Field::L4proto => keyed("meta", libc::NFT_META_L4PROTO),
+            Field::Priority => keyed("meta", libc::NFT_META_PRIORITY),
+            Field::Skuid => keyed("meta", libc::NFT_META_SKUID),
+            Field::EtherDaddr => payload(LINK, 0),
+            Field::EtherSaddr => payload(LINK, 6),
+            Field::EtherType => payload(LINK, 12),
+            Field::VlanTag => payload(LINK, 14),
+            Field::ArpSaddrEther => payload(NETWORK, 8),
+            Field::ArpSaddrIp => payload(NETWORK, 14),
+            Field::IpFragOff => payload(NETWORK, 6),
+            Field::Saddr(Ip::V4) => payload(NETWORK, 12),
+            Field::Daddr(Ip::V4) => payload(NETWORK, 16),
+            Field::Saddr(Ip::V6) => payload(NETWORK, 8),
+            Field::Daddr(Ip::V6) => payload(NETWORK, 24),
+            Field::Sport | Field::IcmpType | Field::Icmpv6Type => payload(TRANSPORT, 0),
+            Field::Dport => payload(TRANSPORT, 2),
+            Field::NdTarget => payload(TRANSPORT, 8),
+            Field::TcpFlags => payload(TRANSPORT, 13),
+            Field::CtState => keyed("ct", libc::NFT_CT_STATE),
+            Field::CtStatus => keyed("ct", libc::NFT_CT_STATUS),
+            Field::CtMark => keyed("ct", libc::NFT_CT_MARK),
+            Field::SaddrType => fib(FIB_RESULT_ADDRTYPE, FIB_SADDR),
+            Field::DaddrType => fib(FIB_RESULT_ADDRTYPE, FIB_DADDR),
+            Field::ReversePath => fib(FIB_RESULT_OIF, FIB_SADDR | FIB_IIF | FIB_PRESENT),
+            Field::Random(modulus) => (
+                "numgen",
+                vec![(2, modulus), (3, libc::NFT_NG_RANDOM as u32)],
+            ),
+            Field::Ip6FragOff => {
+                return self.expression("exthdr", |out| {
+                    out.number(1, register)
+                        .bytes(2, &[libc::IPPROTO_FRAGMENT as u8])
+                        .number(3, 2)
+                        .number(4, 2);
+                });
+            }
+            Field::Zero(_) => return self.immediate(register, &vec![0; length]),
+        };
+        attributes.push((1, register));
+        self.numbers(name, &attributes);
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most fields imply nothing")]
+    fn require_protocols(&mut self, field: Field) {
+        match field {
+            Field::Saddr(ip) | Field::Daddr(ip) => self.require_ip(ip),
+            Field::IpFragOff => self.require_ip(Ip::V4),
+            Field::Ip6FragOff => self.require_untagged(Ip::V6),
+            Field::ArpSaddrIp | Field::ArpSaddrEther => {
+                self.require_ether_type(libc::ETH_P_ARP as u16)
+            }
+            Field::TcpFlags => self.require_transport(protocol::TCP),
+            Field::IcmpType => {
+                self.require_untagged(Ip::V4);
+                self.require_transport(protocol::ICMP);
+            }
+            Field::Icmpv6Type => {
+                self.require_untagged(Ip::V6);
+                self.require_transport(protocol::ICMPV6);
+            }
+            _ => {}
+        }
+    }
+
+    /// Matches an IP version, on a bridge also behind a VLAN tag.
+    fn require_ip(&mut self, ip: Ip) {
+        if self.ether_type.replace(ether_type(ip)) == Some(ether_type(ip)) {
+            return;
+        }
+        match (self.family, ip) {
+            (Family::Ip, Ip::V4) | (Family::Ip6, Ip::V6) => {}
+            (Family::Bridge, _) => {
+                self.meta_is(libc::NFT_META_PROTOCOL, &ether_type(ip).to_be_bytes())
+            }
+            (Family::Ip | Family::Ip6 | Family::Inet, _) => {
+                self.meta_is(libc::NFT_META_NFPROTO, &[nfproto(ip)])
+            }
+        }
+    }
+
+    /// Matches an IP version, on a bridge only without a VLAN tag.
+    fn require_untagged(&mut self, ip: Ip) {
+        if self.family == Family::Bridge {
+            self.require_ether_type(ether_type(ip));
+        } else {
+            self.require_ip(ip);
+        }
+    }
+
+    fn require_ether_type(&mut self, wanted: u16) {
+        if self.ether_type.replace(wanted) != Some(wanted) {
+            self.load_into(REGISTER, Field::EtherType);
+            self.compare(libc::NFT_CMP_EQ, &wanted.to_be_bytes());
+        }
+    }
+
+    fn require_transport(&mut self, wanted: u8) {
+        if self.transport.replace(wanted) != Some(wanted) {
+            self.meta_is(libc::NFT_META_L4PROTO, &[wanted]);
+        }
+    }
+
+    /// Puts a value of this type into [`REGISTER`].
+    fn source(&mut self, kind: Type, source: &Source) -> Result<(), Cause> {
+        match source {
+            Source::Value(value) => self.immediate(REGISTER, &encode(kind, value)?),
+            Source::Map(field, map) => self.map(*field, map, kind, REGISTER),
+        }
+        Ok(())
+    }
+
+    fn map(&mut self, field: Field, map: &Map, data: Type, into: u32) {
+        self.load(&[field]);
+        let map = match map {
+            Map::Named(name) => (&**name, None),
+            Map::Inline(elements) => {
+                let mut map = Set::map([field.kind()], data);
+                for (key, data) in elements {
+                    map.insert_data([key.clone()], Data::clone(data));
+                }
+                self.anonymous(map)
+            }
+        };
+        self.lookup(map, Some(into), false);
+    }
+
+    /// Adds an anonymous set, and returns the name and id by which the rule finds it.
+    fn anonymous(&mut self, set: Set) -> (&'static str, Option<u32>) {
+        let id = self.first_id + self.sets.len() as u32;
+        self.sets.push(set);
+        (ANONYMOUS_SET, Some(id))
+    }
+
+    fn lookup(&mut self, (name, id): (&str, Option<u32>), into: Option<u32>, is_negated: bool) {
+        self.expression("lookup", |out| {
+            out.text(1, name).number(2, REGISTER);
+            for (attribute, number) in [(3, into), (4, id), (5, is_negated.then_some(1))] {
+                if let Some(number) = number {
+                    out.number(attribute, number);
+                }
+            }
+        });
+    }
+
+    fn meta_is(&mut self, key: i32, value: &[u8]) {
+        self.numbers("meta", &[(1, REGISTER), (2, key as u32)]);
+        self.compare(libc::NFT_CMP_EQ, value);
+    }
+
+    fn compare(&mut self, operator: i32, value: &[u8]) {
+        self.expression("cmp", |out| {
+            write_value(out.number(1, REGISTER).number(2, operator as u32), 3, value)
+        });
+    }
+
+    fn mask(&mut self, mask: &[u8]) {
+        self.expression("bitwise", |out| {
+            out.number(1, REGISTER)
+                .number(2, REGISTER)
+                .number(3, mask.len() as u32);
+            write_value(out, 4, mask);
+            write_value(out, 5, &vec![0; mask.len()]);
+        });
+    }
+
+    fn immediate(&mut self, register: u32, value: &[u8]) {
+        self.expression("immediate", |out| {
+            write_value(out.number(1, register), 2, value)
+        });
+    }
+
+    fn reject(&mut self, kind: i32, code: i32) {
+        self.expression("reject", |out| {
+            out.number(1, kind as u32).bytes(2, &[code as u8]);
+        });
+    }
+
+    /// Appends an expression whose attributes are all numbers.
+    fn numbers(&mut self, name: &str, attributes: &[(u16, u32)]) {
+        self.expression(name, |out| {
+            for (attribute, number) in attributes {
+                out.number(*attribute, *number);
+            }
+        });
+    }
+
+    fn expression(&mut self, name: &str, attributes: impl FnOnce(&mut Writer<'_>)) {
+        self.features.extend(Feature::of_expression(name));
+        Writer(&mut self.expressions).nested(1, |out| {
+            out.text(1, name).nested(2, attributes);
+        });
+    }
+}
+
+const fn nfproto(ip: Ip) -> u8 {
+    match ip {
+        Ip::V4 => libc::NFPROTO_IPV4 as u8,
+        Ip::V6 => libc::NFPROTO_IPV6 as u8,
+    }
+}
+
+const fn ether_type(ip: Ip) -> u16 {
+    match ip {
+        Ip::V4 => libc::ETH_P_IP as u16,
+        Ip::V6 => libc::ETH_P_IPV6 as u16,
+    }
+}

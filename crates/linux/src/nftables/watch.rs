@@ -1,0 +1,83 @@
+//! Tells from the kernel's notices whether another program has touched a table.
+#![expect(unsafe_code, reason = "waiting for a descriptor")]
+
+use std::future::pending;
+use std::mem;
+use std::os::fd::{AsFd, AsRawFd};
+
+use nix::errno::Errno;
+use nix::libc;
+use tokio::io::unix::AsyncFd;
+use weft_desired::nft::TableId;
+
+use super::batch::TABLE;
+use super::message::{Message, family_number, nft};
+use super::socket::Socket;
+
+/// The bit of `NFNLGRP_NFTABLES`, which is group 7.
+const NFTABLES_GROUP: u32 = 1 << 6;
+
+/// A subscription to the changes of one table.
+#[derive(Debug)]
+pub(super) struct Watch {
+    socket: Socket,
+    table: TableId,
+    is_touched: bool,
+}
+
+impl Watch {
+    pub(super) fn new(table: TableId) -> Result<Self, Errno> {
+        Ok(Self {
+            socket: Socket::subscribed(NFTABLES_GROUP)?,
+            table,
+            is_touched: false,
+        })
+    }
+
+    /// Whether the table may have changed since the last call.
+    pub(super) fn take(&mut self) -> bool {
+        self.read_all();
+        mem::take(&mut self.is_touched)
+    }
+
+    /// Discards the notices of what `writer` has just committed. A large transaction overflows the socket, which loses
+    /// nothing if it `was_alone`.
+    pub(super) fn skip_own(&mut self, writer: &Socket, was_alone: impl FnOnce() -> bool) {
+        if self.read(writer.port()).is_err() && !was_alone() {
+            self.is_touched = true;
+        }
+    }
+
+    /// Waits until [`Self::take`] would say yes.
+    pub(super) async fn touched(&mut self) {
+        // SAFETY: the socket is borrowed, and so open, for as long as it is registered.
+        let Ok(registered) = (unsafe { AsyncFd::register(self.socket.as_fd().as_raw_fd()) }) else {
+            return pending().await;
+        };
+        while !self.is_touched {
+            let Ok(mut ready) = registered.readable().await else {
+                return pending().await;
+            };
+            ready.clear_ready();
+            self.read_all();
+        }
+    }
+
+    fn read_all(&mut self) {
+        if self.read(None).is_err() {
+            self.is_touched = true;
+        }
+    }
+
+    /// Reads the notices that wait; fails if some were lost.
+    fn read(&mut self, own_port: Option<u32>) -> Result<(), Errno> {
+        self.socket.receive(|datagram| {
+            self.is_touched |= Message::all(datagram).any(|notice| {
+                notice.kind != nft(libc::NFT_MSG_NEWGEN)
+                    && Some(notice.port) != own_port
+                    && notice.family() == family_number(self.table.family)
+                    && notice.attributes().text(TABLE) == self.table.name
+            });
+        })
+    }
+}
