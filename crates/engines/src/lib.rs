@@ -1,51 +1,42 @@
-//! Attaches containers to the network from outside the router, by calling `api` and using `net`.
+//! Attaches containers to the network from outside the router, through its API and netlink.
 //!
 //! The router allocates addresses and names and owns the bridge; the process that attaches a container creates the
 //! interface, in its own namespaces. So anything with a network namespace can be attached, and the router needs no
 //! knowledge of Docker.
 //!
-//! [`Target`] and [`AddressSpec`] are what people type; [`find`] turns the first into a
-//! [`Container`]; [`runtime`] and [`proxy`] attach what Docker starts, [`cni`] what podman and Kubernetes do; [`network`] is Docker's plugin, which
-//! [`managed`] has Docker run for a swarm; [`watch`] follows what Docker does; [`adopt`] takes over what Weave Net attached; [`attach`], [`detach`], [`expose`], [`names`] and [`list`] are one command each.
+//! [`attach`] has what any container needs, whatever started it. [`cni`] serves podman and Kubernetes, and [`docker`]
+//! serves Docker. [`docker_client`] is below them all, because any container may be named as Docker names it.
 //!
 //! Invariant: a command that fails releases everything it acquired.
 #![forbid(unsafe_code)]
 
-pub mod address;
-pub mod adopt;
-mod archive;
 pub mod attach;
 mod calls;
 pub mod cni;
-pub mod detach;
 pub mod docker;
-pub mod expose;
-pub mod find;
-pub mod list;
-pub mod managed;
-pub mod names;
-pub mod network;
-mod obtain;
-pub mod proxy;
-pub mod resolver;
-pub mod runtime;
-pub mod setup;
-pub mod target;
+pub mod docker_client;
 #[cfg(test)]
 mod testing;
-pub mod watch;
 
+use std::fs::{File, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::anyhow;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use weft_linux::files;
 
-pub use address::{AddressSpec, ParseAddressError};
-pub use docker::DockerNames;
-pub use find::Container;
-pub use target::{ParseTargetError, Target};
+pub use attach::address::{AddressSpec, ParseAddressError};
+pub use attach::find::Container;
+pub use attach::target::{ParseTargetError, Target};
+pub use docker_client::DockerNames;
+#[doc(hidden)]
+pub use {
+    attach::find,
+    docker::{adopt, driver as network, proxy, runtime, setup, watch},
+};
 
 /// Adds the failed action and the file's path to a system error.
 pub(crate) fn cannot(action: &str, path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error {
@@ -58,6 +49,20 @@ pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(suffix);
     path.with_file_name(name)
+}
+
+/// Replaces a file atomically: readers see the old or the new one, even after a power cut.
+pub(crate) fn replace(
+    path: &Path,
+    mode: u32,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    // No engine takes a file with this ending for a network.
+    let fresh = path.with_extension("weft-new");
+    files::replace(path, &fresh, |file| {
+        fill(file)?;
+        file.set_permissions(Permissions::from_mode(mode))
+    })
 }
 
 /// The content of a JSON file; none if it cannot be read or parsed.

@@ -1,0 +1,240 @@
+//! What a container is called, and adding and removing names by hand.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use anyhow::{Context, bail, ensure};
+use weft_api::project::{Claim, project_of};
+use weft_api::{Client, ContainerId};
+
+use crate::calls::{add_name, remove_names};
+use crate::docker_client::project_service;
+use crate::{Container, DockerNames, Target};
+
+/// A Docker container's fully qualified names, without duplicates: its name, host name and aliases, and those within
+/// its Compose project. A host name in another domain is excluded.
+pub fn of_container(docker: &DockerNames, domain: &str) -> Vec<String> {
+    let domain = domain.to_ascii_lowercase();
+    let mut names = plain(docker, &domain);
+    for claim in claims(docker, &domain) {
+        let name = claim.qualified(&domain);
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    names
+}
+
+/// The names of a container that another Compose project may have too: its service, and the bare names that do not
+/// begin with its project.
+pub(crate) fn claims(docker: &DockerNames, domain: &str) -> BTreeSet<Claim> {
+    let Some(project) = project_of(&docker.labels) else {
+        return BTreeSet::new();
+    };
+    let claim = |name: String| {
+        let (name, rest) = name.split_once('.')?;
+        let after_project = name.strip_prefix(&project);
+        let is_unique = after_project.is_some_and(|rest| rest.starts_with(['-', '_']));
+        (!is_unique && rest.eq_ignore_ascii_case(domain.trim_matches('.'))).then(|| Claim {
+            project: project.clone(),
+            name: name.to_owned(),
+        })
+    };
+    let names = plain(docker, domain).into_iter().filter_map(claim);
+    names.chain(project_service(&docker.labels)).collect()
+}
+
+/// A container's fully qualified names, whatever project it is in.
+fn plain(docker: &DockerNames, domain: &str) -> Vec<String> {
+    let domain = domain.trim_matches('.').to_ascii_lowercase();
+    let full = |name: &String| {
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+        let label = name.strip_suffix(&domain).and_then(|n| n.strip_suffix('.'));
+        let label = label.unwrap_or(&name);
+        format!("{label}.{domain}")
+    };
+    let in_domain = |host: &&String| {
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        !host.is_empty() && (!host.contains('.') || is_below(&host, &domain))
+    };
+    let hostname = docker.hostname.iter().filter(in_domain);
+    let mut names: Vec<String> = Vec::new();
+    for name in [&docker.name]
+        .into_iter()
+        .chain(hostname)
+        .chain(docker.aliases.iter().map(|(_, alias)| alias))
+    {
+        let name = full(name);
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    names
+}
+
+fn is_below(host: &str, domain: &str) -> bool {
+    let label = host.strip_suffix(domain).and_then(|n| n.strip_suffix('.'));
+    label.is_some_and(|label| !label.is_empty())
+}
+
+/// Whose names, and which.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NameArgs {
+    /// The addresses meant; none = all that the container holds.
+    pub addresses: Vec<IpAddr>,
+    /// The container meant; none = something outside the network.
+    pub container: Option<Target>,
+    /// The name meant; none = the container's own.
+    pub name: Option<String>,
+}
+
+/// Adds records and returns their number.
+///
+/// # Errors
+/// The container is not found or has nothing to name, or the router refuses. Records added before the failure stay.
+pub async fn add(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
+    let domain = client.network().await?.domain;
+    let domain = domain.context("DNS is switched off on this router")?;
+    let (id, docker) = match (find(args).await?, &args.container) {
+        (Some(found), Some(target)) if found.ns.is_none() => {
+            bail!("{target} is not running: start it, then name it")
+        }
+        (Some(found), _) => (found.id, found.docker),
+        (None, _) => (ContainerId::external(), None),
+    };
+    let own = || docker.map(|names| of_container(&names, &domain));
+    let asked = args.name.clone().map(|name| vec![name]);
+    let names = asked.or_else(own);
+    let names = names.context("no name is given: add `--name NAME`")?;
+    let addresses = addresses(client, &id, args).await?;
+    let mut added = 0;
+    for name in names {
+        for addr in &addresses {
+            add_name(client, &id, &name, *addr).await?;
+            added += 1;
+        }
+    }
+    Ok(added)
+}
+
+/// Removes the records that match all given criteria and returns their number.
+pub async fn remove(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
+    let id = match find(args).await? {
+        Some(found) => found.id,
+        None => ContainerId::external(),
+    };
+    let name = args.name.as_deref();
+    if args.addresses.is_empty() {
+        return Ok(remove_names(client, &id, name, None).await?);
+    }
+    let mut removed = 0;
+    for addr in &args.addresses {
+        removed += remove_names(client, &id, name, Some(*addr)).await?;
+    }
+    Ok(removed)
+}
+
+async fn find(args: &NameArgs) -> anyhow::Result<Option<Container>> {
+    match &args.container {
+        Some(target) => Ok(Some(Container::find(target).await?)),
+        None => Ok(None),
+    }
+}
+
+async fn addresses(
+    client: &Client,
+    id: &ContainerId,
+    args: &NameArgs,
+) -> anyhow::Result<Vec<IpAddr>> {
+    let (Some(target), []) = (&args.container, &args.addresses[..]) else {
+        return Ok(args.addresses.clone());
+    };
+    let held = client.addresses(id).await?;
+    ensure!(
+        !held.is_empty(),
+        "{target} holds no address: attach it first, or name addresses"
+    );
+    Ok(held.into_iter().map(weft_api::Cidr::addr).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{FakeRouter, cidr};
+
+    fn outside(addresses: &[&str], name: Option<&str>) -> NameArgs {
+        NameArgs {
+            addresses: addresses.iter().map(|text| text.parse().unwrap()).collect(),
+            container: None,
+            name: name.map(str::to_owned),
+        }
+    }
+
+    #[test]
+    fn a_docker_container_is_called_by_all_its_names_in_our_domain() {
+        let named = |hostname: Option<&str>, aliases: &[&str]| {
+            let names = DockerNames {
+                name: "web".to_owned(),
+                hostname: hostname.map(str::to_owned),
+                aliases: { aliases.iter() }
+                    .map(|alias| (String::new(), (*alias).to_owned()))
+                    .collect(),
+                ..DockerNames::default()
+            };
+            of_container(&names, "Weft.local.")
+        };
+        let web = "web.weft.local";
+        assert_eq!(named(None, &[]), [web]);
+        assert_eq!(named(Some("www.Weft.Local."), &[]), [web, "www.weft.local"]);
+        assert_eq!(
+            named(Some("www"), &["db"]),
+            [web, "www.weft.local", "db.weft.local"]
+        );
+        assert_eq!(
+            named(Some("www.example.org"), &["web", "WEB.weft.local"]),
+            [web]
+        );
+        assert_eq!(named(Some(".weft.local"), &[]), [web]);
+        assert_eq!(named(Some("."), &[]), [web]);
+    }
+
+    #[tokio::test]
+    async fn something_outside_gets_a_name_and_loses_it() {
+        let router = FakeRouter::start();
+        let both = outside(&["192.0.2.1", "192.0.2.2"], Some("db"));
+        assert_eq!(add(&router.client, &both).await.unwrap(), 2);
+        assert_eq!(router.books().names[0].container, ContainerId::external());
+        let one = outside(&["192.0.2.1"], None);
+        assert_eq!(remove(&router.client, &one).await.unwrap(), 1);
+        assert_eq!(remove(&router.client, &one).await.unwrap(), 0);
+        assert_eq!(router.names().len(), 1);
+        let error = add(&router.client, &one).await.unwrap_err();
+        assert!(error.to_string().contains("`--name NAME`"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_container_is_named_by_what_it_holds() {
+        let router = FakeRouter::start();
+        let us = Target::Pid(std::process::id());
+        let args = NameArgs {
+            container: Some(us.clone()),
+            ..outside(&[], Some("us"))
+        };
+        let error = add(&router.client, &args).await.unwrap_err();
+        assert!(error.to_string().contains("holds no address"), "{error}");
+        let id = Container::find(&us).await.unwrap().id;
+        router.books().held.insert(id, vec![cidr("10.32.0.9/16")]);
+        assert_eq!(add(&router.client, &args).await.unwrap(), 1);
+        assert_eq!(router.names(), [("us".to_owned(), [10, 32, 0, 9].into())]);
+        assert_eq!(remove(&router.client, &args).await.unwrap(), 1);
+    }
+
+    #[tokio::test]
+    async fn without_a_name_table_nothing_is_named() {
+        let router = FakeRouter::start();
+        router.books().network.domain = None;
+        let args = outside(&["192.0.2.1"], Some("db"));
+        let error = add(&router.client, &args).await.unwrap_err();
+        assert_eq!(error.to_string(), "DNS is switched off on this router");
+    }
+}

@@ -1,0 +1,163 @@
+//! Addresses that are kept for containers that restart.
+//!
+//! dockerd releases every address when it stops, and at startup after a crash or power loss; it then requests new ones
+//! for the containers it restarts. If hosts come up one by one, none may be available yet, since a lone router
+//! allocates nothing new. So an address released while dockerd is not serving its API, or while no other is available,
+//! stays held and is reused first.
+//!
+//! dockerd does not say which container a request is for. A container alone on its network gets its address back;
+//! several may swap theirs.
+//!
+//! Unclaimed addresses are freed like other leftovers, see [`super::upkeep`].
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tracing::info;
+use weft_api::report::Holder;
+use weft_api::{CallError, Client, ContainerId};
+
+use super::link::addresses_in_use;
+use super::pool::Pool;
+use super::{HOLDER_PREFIX, Plugin, PluginError};
+use crate::docker_client::Docker;
+
+/// The longest time between the request for an address and its interface; dockerd needs far less.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Whether Docker is running.
+#[derive(Debug, Clone, Default)]
+pub(super) enum Daemon {
+    /// Docker is not being monitored.
+    #[default]
+    Unknown,
+    /// It is not serving: it is down, or starting its containers.
+    Away,
+    /// It was up at the last check, but may be stopping.
+    There(Arc<Docker>),
+}
+
+/// The state of these addresses.
+#[derive(Debug, Default)]
+pub(super) struct KeptAddresses {
+    daemon: Mutex<Daemon>,
+    /// There may be addresses that nobody has.
+    left: AtomicBool,
+    /// Under which ids addresses are on their way to an interface, and since when.
+    underway: Mutex<BTreeMap<ContainerId, Instant>>,
+    /// Serialises searches for such addresses, so that one call does not miss an address that another is releasing.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl KeptAddresses {
+    /// Notes how Docker is.
+    pub(super) fn see(&self, seen: Daemon) {
+        if matches!(seen, Daemon::Away) {
+            self.look_again();
+        }
+        if let Ok(mut daemon) = self.daemon.lock() {
+            *daemon = seen;
+        }
+    }
+
+    /// Whether Docker ends, or starts its containers.
+    async fn docker_is_away(&self) -> bool {
+        let daemon = self.daemon.lock().map(|daemon| daemon.clone());
+        match daemon.unwrap_or_default() {
+            Daemon::Unknown => false,
+            Daemon::Away => true,
+            Daemon::There(docker) => !docker.is_open().await,
+        }
+    }
+
+    /// Takes an id whose address is to get an interface, or is to be freed; `false` if somebody has it.
+    pub(super) fn begin(&self, id: &ContainerId) -> bool {
+        let Ok(mut underway) = self.underway.lock() else {
+            return false;
+        };
+        underway.retain(|_, since| since.elapsed() < ATTACH_TIMEOUT);
+        let free = !underway.contains_key(id);
+        if free {
+            underway.insert(id.clone(), Instant::now());
+        }
+        free
+    }
+
+    /// Has the next request look for addresses that nobody has.
+    pub(super) fn look_again(&self) {
+        self.left.store(true, Ordering::Relaxed);
+    }
+
+    fn end(&self, id: &ContainerId) {
+        if let Ok(mut underway) = self.underway.lock() {
+            underway.remove(id);
+        }
+    }
+}
+
+impl Plugin {
+    /// Whether an address that dockerd gives back stays with its holder, for a container that comes again.
+    pub(super) async fn keeps(
+        &self,
+        router: &Client,
+        holder: &ContainerId,
+        addr: IpAddr,
+    ) -> Result<bool, CallError> {
+        if !holder.as_str().starts_with(HOLDER_PREFIX) {
+            return Ok(false);
+        }
+        let kept = self.kept_addresses.docker_is_away().await || {
+            let report = router.status().await?;
+            let mut pools = report.all_pools();
+            pools.any(|pool| pool.fenced && pool.range.contains(addr))
+        };
+        if kept {
+            info!(%addr, "Docker released the address; it is kept for a container that restarts");
+            self.kept_addresses.end(holder);
+            self.kept_addresses.look_again();
+        } else {
+            // Nobody comes back for it from here on.
+            self.kept_addresses.begin(holder);
+        }
+        Ok(kept)
+    }
+
+    /// An address of the pool that was kept: just the one that is wanted, or any.
+    pub(super) async fn take_back(
+        &self,
+        pool: &Pool,
+        wanted: Option<IpAddr>,
+    ) -> Result<Option<IpAddr>, PluginError> {
+        let _turn = self.kept_addresses.turn.lock().await;
+        if !self.kept_addresses.left.swap(false, Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let router = self.router().await?;
+        // The order matters: an interface created meanwhile belongs to an address not yet seen.
+        let report = router.status().await?;
+        let used = addresses_in_use().await?;
+        let is_left = |held: &&Holder| {
+            let ours = held.container.as_str().starts_with(HOLDER_PREFIX);
+            ours && !used.contains(&held.cidr.addr())
+        };
+        for held in report.holders().filter(is_left) {
+            // There may be more such addresses.
+            self.kept_addresses.look_again();
+            let addr = held.cidr.addr();
+            let fits = wanted.map_or(pool.range.contains(addr), |wanted| wanted == addr);
+            if !fits || !self.kept_addresses.begin(&held.container) {
+                continue;
+            }
+            // It is its holder's already, so there is nothing to wait for; unless another host has it now.
+            match router.claim(&held.container, held.cidr).await {
+                Ok(_) => return Ok(Some(addr)),
+                Err(CallError::Refused { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,218 @@
+//! The plugin's background maintenance while Docker runs: the `weft` network, the router's list of Docker's networks,
+//! and leftover addresses.
+//!
+//! Docker's events trigger a check of the network, and everything is checked periodically. Missed events do not matter,
+//! since each check reconciles the state.
+//!
+//! An address is left over if dockerd could not release it because one side was down, or if it was kept and never
+//! reclaimed. Such an address has no interface. An interface follows its address request within milliseconds, so an
+//! address without one in two checks a minute apart belongs to no container.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, info, warn};
+use weft_api::{ContainerId, Report};
+
+use super::docker_network::{passes, put_right};
+use super::kept_addresses::Daemon;
+use super::link::addresses_in_use;
+use super::{HOLDER_PREFIX, Plugin, known};
+use crate::calls::unless_not_found;
+use crate::docker_client::{Docker, DockerError, Event, NO_EVENTS};
+
+/// weft's own call: returns once Docker's network has been checked and, if possible, created.
+pub const READY: &str = "Weft.Ready";
+/// How often everything is looked at.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The retry delay if Docker or the router was down.
+const RETRY: Duration = Duration::from_secs(2);
+/// The shortest time between two checks.
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Checks of Docker's network: requests for one, and how many have finished.
+#[derive(Debug, Default)]
+pub(super) struct Looks {
+    wanted: Notify,
+    done: watch::Sender<u64>,
+}
+
+impl Plugin {
+    /// Waits until Docker's network is there, or is known not to come.
+    pub(super) async fn ready(&self) {
+        let mut done = self.looks.done.subscribe();
+        self.looks.wanted.notify_one();
+        // The sender lives as long as we do.
+        let _ = done.changed().await;
+    }
+}
+
+/// Runs maintenance for the life of the process. If a name is given, Docker gets a weft network of that name.
+pub async fn keep(plugin: Arc<Plugin>, docker_network: Option<&'static str>) {
+    let mut upkeep = Upkeep {
+        plugin: &plugin,
+        docker_network,
+        told: String::new(),
+        next: Instant::now(),
+        unknown: BTreeSet::new(),
+        suspects: BTreeSet::new(),
+    };
+    loop {
+        plugin.kept_addresses.see(Daemon::Away);
+        let error = upkeep.until_docker_ends().await;
+        upkeep.tell(&error.to_string());
+        let docker = error.downcast_ref();
+        if let Some(DockerError::Absent { .. } | DockerError::Remote(_)) = docker {
+            plugin.looks.done.send_modify(|done| *done += 1);
+        }
+        let _ = timeout(RETRY, plugin.looks.wanted.notified()).await;
+    }
+}
+
+struct Upkeep<'a> {
+    plugin: &'a Plugin,
+    docker_network: Option<&'static str>,
+    /// The last logged reason why the network is missing.
+    told: String,
+    /// The time of the next full check.
+    next: Instant,
+    /// Networks that the router knows and Docker does not.
+    unknown: BTreeSet<ContainerId>,
+    suspects: BTreeSet<Held>,
+}
+
+impl Upkeep<'_> {
+    async fn until_docker_ends(&mut self) -> anyhow::Error {
+        let docker = match Docker::open().await {
+            Ok(docker) => Arc::new(docker),
+            Err(error) => return error.into(),
+        };
+        { &self.plugin.kept_addresses }.see(Daemon::There(Arc::clone(&docker)));
+        // What was suspected before may have come back since.
+        self.unknown.clear();
+        self.suspects.clear();
+        self.next = Instant::now();
+        let wanted = &self.plugin.looks.wanted;
+        let heard = |event: Event| {
+            if event == Event::Network {
+                wanted.notify_one();
+            }
+        };
+        tokio::select! {
+            ended = docker.listen(heard) => ended.map_or_else(anyhow::Error::from, |()| anyhow!(NO_EVENTS)),
+            never = self.keep_looking(&docker) => never,
+        }
+    }
+
+    async fn keep_looking(&mut self, docker: &Docker) -> anyhow::Error {
+        loop {
+            let settled = self.look_at_network(docker).await;
+            if settled {
+                self.plugin.looks.done.send_modify(|done| *done += 1);
+            }
+            if self.next <= Instant::now() {
+                self.look_at_all(docker).await;
+            }
+            let until = if settled {
+                self.next - Instant::now()
+            } else {
+                RETRY
+            };
+            sleep(MIN_INTERVAL).await;
+            let _ = timeout(until, self.plugin.looks.wanted.notified()).await;
+        }
+    }
+
+    /// Whether there is nothing to wait for.
+    async fn look_at_network(&mut self, docker: &Docker) -> bool {
+        let Some(name) = self.docker_network else {
+            return true;
+        };
+        match put_right(docker, &self.plugin.router, name).await {
+            Ok(()) => {
+                self.told.clear();
+                true
+            }
+            Err(trouble) => {
+                self.tell(&trouble.to_string());
+                !passes(&trouble)
+            }
+        }
+    }
+
+    async fn look_at_all(&mut self, docker: &Docker) {
+        let looked = async {
+            self.unknown = known::look(docker, &self.plugin.router, &self.unknown).await?;
+            self.suspects = look(self.plugin, docker, &self.suspects).await?;
+            anyhow::Ok(())
+        };
+        match looked.await {
+            Ok(()) => self.next = Instant::now() + CHECK_INTERVAL,
+            // Without a result, suspects start afresh.
+            Err(error) => {
+                debug!(%error, "Docker's networks and addresses cannot be checked");
+                self.unknown.clear();
+                self.suspects.clear();
+                self.next = Instant::now() + RETRY;
+            }
+        }
+    }
+
+    /// Logs once why the network is missing.
+    fn tell(&mut self, why: &str) {
+        if let Some(name) = self.docker_network.filter(|_| why != self.told) {
+            info!(why, "Docker's network {name} is not maintained for now");
+            why.clone_into(&mut self.told);
+        }
+    }
+}
+
+/// An address, and under which id it is held.
+type Held = (ContainerId, IpAddr);
+
+/// Frees earlier suspects that still have no interface; returns the new suspects.
+async fn look(
+    plugin: &Plugin,
+    docker: &Docker,
+    suspects: &BTreeSet<Held>,
+) -> anyhow::Result<BTreeSet<Held>> {
+    // The order matters: an interface created meanwhile belongs to an address not yet seen.
+    let report = plugin.router.status().await?;
+    let mut used = addresses_in_use().await?;
+    let containers = docker.containers().await?;
+    let running = containers.iter().filter(|container| container.running);
+    let ends = running.flat_map(|container| &container.endpoints);
+    used.extend(ends.flat_map(|end| end.addresses.iter().copied()));
+    free_unused(plugin, &report, &used, suspects).await
+}
+
+pub(super) async fn free_unused(
+    plugin: &Plugin,
+    report: &Report,
+    used: &BTreeSet<IpAddr>,
+    suspects: &BTreeSet<Held>,
+) -> anyhow::Result<BTreeSet<Held>> {
+    let mut left = BTreeSet::new();
+    // If no other address is available, a container may need to reclaim this one.
+    let pools = report.all_pools().filter(|pool| !pool.fenced);
+    let held = pools.flat_map(|pool| &pool.holders);
+    let held = held.map(|held| (held.container.clone(), held.cidr.addr()));
+    for (id, addr) in held.filter(|(id, addr)| is_endpoints(id) && !used.contains(addr)) {
+        if !suspects.contains(&(id.clone(), addr)) || !plugin.kept_addresses.begin(&id) {
+            left.insert((id, addr));
+            continue;
+        }
+        warn!(%addr, "no interface has the address Docker asked for: it is freed");
+        unless_not_found(plugin.router.free(&id, addr).await)?;
+    }
+    Ok(left)
+}
+
+fn is_endpoints(id: &ContainerId) -> bool {
+    id.as_str().starts_with(HOLDER_PREFIX)
+}

@@ -1,0 +1,159 @@
+//! Makes a container's own name in `/etc/hosts` resolve to its address on the network.
+//!
+//! Docker writes the address on its own bridge, which exists on every host. Cluster software advertises the address
+//! that its host name resolves to, and the first matching line wins.
+
+use std::net::IpAddr;
+
+use anyhow::anyhow;
+
+use super::files;
+use crate::docker_client::Docker;
+
+/// Maps a running Docker container's name to these addresses, and other names to the given ones. Returns whether the
+/// file could be changed: one that the user mounted is left alone.
+///
+/// # Errors
+/// Docker does not tell where the file is, or it cannot be written.
+pub async fn rewrite(
+    docker: &Docker,
+    container: &str,
+    addresses: &[IpAddr],
+    others: &[(String, IpAddr)],
+) -> anyhow::Result<bool> {
+    let found = docker.hosts_file(container).await?;
+    if !found.is_own {
+        return Ok(false);
+    }
+    let names = own_names(&found.hostname, &found.domain);
+    let change = |text: &str| {
+        let own = with_own_name(text, &names, addresses);
+        let mut fresh = own.unwrap_or_else(|| text.to_owned());
+        for (name, addr) in others {
+            let line = format!("{addr}\t{name}\n");
+            if !fresh.contains(&line) {
+                fresh.push_str(&line);
+            }
+        }
+        Some(fresh)
+    };
+    let rewritten = files::rewrite(&found.path, change);
+    rewritten.map_err(|error| anyhow!("cannot change /etc/hosts of {container}: {error}"))?;
+    Ok(true)
+}
+
+/// The text with the container's names at these addresses before any other line that has one of them; none if it
+/// is to stay as it is.
+pub(super) fn with_own_name(text: &str, names: &[String], addresses: &[IpAddr]) -> Option<String> {
+    if names.is_empty() || addresses.is_empty() {
+        return None;
+    }
+    let line = |addr: &IpAddr| format!("{addr}\t{}\n", names.join(" "));
+    let ours: String = addresses.iter().map(line).collect();
+    if text.contains(&ours) {
+        return None;
+    }
+    let mut at = 0;
+    for line in text.split_inclusive('\n') {
+        let entry = line.split('#').next().unwrap_or_default();
+        if entry
+            .split_whitespace()
+            .skip(1)
+            .any(|word| names.iter().any(|name| name == word))
+        {
+            break;
+        }
+        at += line.len();
+    }
+    let (before, after) = text.split_at_checked(at)?;
+    let gap = if before.is_empty() || before.ends_with('\n') {
+        ""
+    } else {
+        "\n"
+    };
+    Some(format!("{before}{gap}{ours}{after}"))
+}
+
+/// What a container is called in that file: its host name, and the first part of that.
+pub(super) fn own_names(hostname: &str, domain: &str) -> Vec<String> {
+    let full = match domain {
+        "" => hostname.to_owned(),
+        domain => format!("{hostname}.{domain}"),
+    };
+    let plain = |name: &str| !name.is_empty() && !name.contains(char::is_whitespace);
+    let short = full.split('.').next().unwrap_or_default().to_owned();
+    let mut names: Vec<String> = [full, short]
+        .into_iter()
+        .filter(|name| plain(name))
+        .collect();
+    names.dedup();
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::testing::FakeDocker;
+
+    fn with(text: &str) -> Option<String> {
+        with_own_name(
+            text,
+            &own_names("hh.weft.local", ""),
+            &["10.32.0.1".parse().unwrap()],
+        )
+    }
+
+    #[tokio::test]
+    async fn a_file_that_somebody_mounted_stays_as_it_is() {
+        const ID: &str = "1f0e9c2b7a5d4e3f";
+        let docker = FakeDocker::start();
+        docker.put(ID, "web", true, "");
+        let dir = tempfile::TempDir::new().unwrap();
+        // That of a container whose network this one shares, and one in a volume without a name.
+        let other = "2f0e9c2b7a5d4e3f".repeat(4);
+        let [shared, volume] = ["containers", "volumes"].map(|all| format!("{all}/{other}"));
+        for (folder, is_own) in [
+            ("etc", false),
+            (ID, true),
+            (shared.as_str(), true),
+            (volume.as_str(), false),
+        ] {
+            let folder = dir.path().join(folder);
+            fs::create_dir_all(&folder).unwrap();
+            let file = folder.join("hosts");
+            fs::write(&file, "").unwrap();
+            let path = file.to_str().unwrap().into();
+            docker.contents().containers.get_mut(ID).unwrap()["HostsPath"] = path;
+            let addresses = ["10.32.0.1".parse().unwrap()];
+            let done = rewrite(&docker.open().await, ID, &addresses, &[]).await;
+            assert_eq!(done.unwrap(), is_own);
+            let text = fs::read_to_string(&file).unwrap();
+            assert_eq!(text.contains("10.32.0.1"), is_own, "{text}");
+        }
+    }
+
+    #[test]
+    fn our_address_comes_before_dockers() {
+        let docker = "127.0.0.1\tlocalhost\n# hh\n172.17.0.5\thh.weft.local hh\n";
+        let ours = "127.0.0.1\tlocalhost\n# hh\n10.32.0.1\thh.weft.local hh\n172.17.0.5\thh.weft.local hh\n";
+        assert_eq!(with(docker).as_deref(), Some(ours));
+        assert_eq!(with(ours), None);
+    }
+
+    #[test]
+    fn a_file_without_the_name_gets_it() {
+        let added = "127.0.0.1 localhost\n10.32.0.1\thh.weft.local hh\n";
+        assert_eq!(with("127.0.0.1 localhost").as_deref(), Some(added));
+        assert_eq!(with("").as_deref(), Some("10.32.0.1\thh.weft.local hh\n"));
+        assert_eq!(with_own_name("", &[], &["::1".parse().unwrap()]), None);
+    }
+
+    #[test]
+    fn a_container_is_called_by_its_host_name_with_and_without_its_domain() {
+        assert_eq!(own_names("db", "corp.example"), ["db.corp.example", "db"]);
+        assert_eq!(own_names("db", ""), ["db"]);
+        assert!(own_names("", "").is_empty());
+    }
+}
