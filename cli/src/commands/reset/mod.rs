@@ -214,7 +214,7 @@ async fn forget_joined(socket: &Path) -> anyhow::Result<Option<String>> {
 async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     let links = Netlink::new()?;
     let ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
-    container_rules::remove(&links, &ends, weft_desired::service::TABLE).await;
+    container_rules::remove(&links, &ends, weft_desired::service::rules::TABLE).await;
     for prefix in [HOST_PREFIX, bridge_link::NEAR] {
         for link in links.list_links(prefix).await? {
             links.del_link(&link).await?;
@@ -246,15 +246,15 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     masquerade::remove().await?;
     for (table, look) in [
         (
-            weft_desired::policy::TABLE,
+            weft_desired::policy::script::TABLE,
             weft_desired::policy::LIST_COMMAND,
         ),
         (
-            weft_desired::gateway::TABLE,
+            weft_desired::gateway::rules::TABLE,
             weft_desired::gateway::LIST_COMMAND,
         ),
         (
-            weft_desired::service::TABLE,
+            weft_desired::service::rules::TABLE,
             weft_desired::service::LIST_COMMAND,
         ),
     ] {
