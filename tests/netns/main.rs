@@ -47,6 +47,7 @@ mod machine;
 mod macs;
 mod member;
 mod merge;
+mod missed_hosts;
 mod nat;
 mod networks;
 mod outside_names;

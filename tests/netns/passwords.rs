@@ -69,7 +69,7 @@ fn a_password_is_replaced_under_pings_and_a_host_that_was_away_comes_back() {
         let listed = lab.ok("host1", &["weft", "password", "list"]);
         let all = listed
             .lines()
-            .filter(|line| line.ends_with("accepted by 2 of 2 hosts"));
+            .filter(|line| line.ends_with("accepted by 2 of 3 hosts; host3 is down"));
         ensure(all.count() == 2, listed)
     });
     // It knows the old one only, and hears of the new one when it is back.

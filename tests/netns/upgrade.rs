@@ -7,7 +7,7 @@ use super::load::{HOSTS, Load};
 use super::support::{Lab, SOON, WEFT, ensure, eventually, possible};
 
 /// The programs of earlier releases. Without any this one takes their place, which is a restart.
-fn released() -> Vec<String> {
+pub(crate) fn released() -> Vec<String> {
     let programs = env::var("WEFT_RELEASED").unwrap_or_else(|_| WEFT.to_owned());
     programs.split(':').map(str::to_owned).collect()
 }

@@ -9,6 +9,7 @@ use weft_api::Cidr;
 use weft_api::gateway::{Gateway, GatewayInfo};
 
 use crate::caller::{Caller, Done};
+use crate::commands::missed::Missed;
 use crate::flag_parsers::Ifname;
 use crate::labels::{label, labels};
 use crate::output::{count, joined, table_with_trouble};
@@ -99,6 +100,7 @@ pub(super) async fn run(caller: &mut Caller, what: GatewayCommand) -> Done {
                 let note = format!("no container uses {name} at present");
                 caller.output.note(&note);
             }
+            Missed::note(caller, "gateways").await;
             caller.show(&[added], |added| list(added))
         }
         GatewayCommand::List => {
@@ -117,6 +119,7 @@ pub(super) async fn run(caller: &mut Caller, what: GatewayCommand) -> Done {
             for name in names {
                 caller.client.remove_gateway(&name).await?;
             }
+            Missed::note(caller, "gateways").await;
             Ok(())
         }
     }

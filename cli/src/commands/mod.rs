@@ -20,6 +20,7 @@ mod ipam;
 pub mod lab;
 pub mod launch;
 mod migrate;
+mod missed;
 pub mod password;
 mod ping;
 mod policy;

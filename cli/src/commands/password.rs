@@ -10,6 +10,7 @@ use weft_api::types::{AddPassword, PasswordInfo, RemovePassword};
 
 use crate::caller::{Caller, Done};
 use crate::commands::launch::read_password;
+use crate::commands::missed::Missed;
 use crate::output::lines;
 
 /// Print a fresh password of 128 bits, or replace the network's
@@ -81,20 +82,34 @@ pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
             caller.output.note(&format!(
                 "all hosts accept password {id} as well; put it where each host reads its own from, then remove the old one: weft password list"
             ));
+            Missed::note(caller, "passwords").await;
             let added = Added { id, password: made };
             caller.show(&added, |added| lines(&added.password))
         }
         PasswordCommand::List => {
             let passwords = caller.client.passwords().await?;
-            caller.show(&passwords, |all| {
-                let line = |password: &PasswordInfo| {
-                    let (id, known) = (&password.id, password.hosts);
-                    format!("{id} accepted by {known} of {} hosts\n", all.hosts)
-                };
-                all.passwords.iter().map(line).collect()
-            })
+            let missed = Missed::find(&caller.client).await;
+            let summary = missed.summary();
+            if let Some(summary) = summary.as_ref().filter(|_| caller.output.is_json()) {
+                caller.output.note(summary);
+            }
+            let hosts = passwords.hosts + missed.down();
+            let why = summary
+                .map(|summary| format!("; {summary}"))
+                .unwrap_or_default();
+            let line = |password: &PasswordInfo| {
+                let (id, known) = (&password.id, password.hosts);
+                let why = if known < hosts { why.as_str() } else { "" };
+                format!("{id} accepted by {known} of {hosts} hosts{why}")
+            };
+            caller.show(&passwords, |all| lines(all.passwords.iter().map(line)))
         }
         PasswordCommand::Remove { id, force } => {
+            let consequence =
+                "a host that knows no other password is shut out until it is launched with one";
+            Missed::find(&caller.client)
+                .await
+                .confirm(caller, consequence, force)?;
             let how = RemovePassword { force };
             Ok(caller.client.remove_password(&id, how).await?)
         }

@@ -14,6 +14,7 @@ use weft_api::types::{Revoke, Revoked, TakenOver};
 use weft_api::{CallError, Client};
 
 use crate::caller::{Caller, Done};
+use crate::commands::missed::Missed;
 use crate::commands::password::{fresh_revocation_password, given_or, is_of_revocation};
 use crate::output::lines;
 
@@ -46,6 +47,9 @@ pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> Done {
             "this password is from an earlier revocation, and could reach the host that it shut out: leave --password-file out, or launch this host with it to bring it back"
         );
     }
+    let missed = Missed::find(&caller.client).await.except(&args.hosts);
+    let consequence = "such a host is shut out too, until it is launched with the new password";
+    missed.confirm(caller, consequence, args.force)?;
     let request = Revoke {
         hosts: args.hosts,
         password,

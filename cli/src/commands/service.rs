@@ -5,6 +5,7 @@ use weft_api::Cidr;
 use weft_api::service::{Port, Service, ServiceInfo};
 
 use crate::caller::{Caller, Done};
+use crate::commands::missed::Missed;
 use crate::labels::{label, labels};
 use crate::output::{count, joined, table_with_trouble};
 
@@ -57,6 +58,7 @@ pub(super) async fn run(caller: &mut Caller, what: ServiceCommand) -> Done {
                 addresses: args.addresses,
             };
             let added = caller.client.apply_service(&service).await?;
+            Missed::note(caller, "services").await;
             caller.show(&[added], |added| list(added))
         }
         ServiceCommand::List => {
@@ -67,6 +69,7 @@ pub(super) async fn run(caller: &mut Caller, what: ServiceCommand) -> Done {
             for name in names {
                 caller.client.remove_service(&name).await?;
             }
+            Missed::note(caller, "services").await;
             Ok(())
         }
     }

@@ -19,6 +19,7 @@ use weft_desired::policy::{Direction, Policy, PolicyId};
 use weft_wire::PeerName;
 
 use crate::caller::{Caller, Done};
+use crate::commands::missed::Missed;
 use crate::commands::ping::{addresses, addresses_for};
 use crate::output::{joined, lines, table};
 
@@ -135,7 +136,7 @@ pub(super) async fn run(caller: &mut Caller, what: PolicyCommand) -> Done {
             for name in names {
                 caller.client.remove_policy(&name).await?;
             }
-            note_absent_hosts(caller).await;
+            Missed::note(caller, "policies").await;
             Ok(())
         }
         PolicyCommand::Test(args) => test_policies(caller, &args).await,
@@ -166,20 +167,8 @@ async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> Done {
     // The policies are applied, whatever becomes of this.
     let bypasses = caller.client.bypasses().await.unwrap_or_default();
     caller.explain(&bypass_notes(&bypasses, &policies, &applied.policies));
-    note_absent_hosts(caller).await;
+    Missed::note(caller, "policies").await;
     caller.show(&applied.policies, |all| list(all))
-}
-
-/// Names the hosts that a change does not reach. The change stands, whatever becomes of this.
-async fn note_absent_hosts(caller: &mut Caller) {
-    let report = caller.client.status().await;
-    let absent = report.as_ref().map(absent_hosts).unwrap_or_default();
-    if !absent.is_empty() {
-        caller.output.note(&format!(
-            "not reached: {}; a host that is down or cut off keeps its old policies until it connects again",
-            joined(&absent, ", ")
-        ));
-    }
 }
 
 async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> Done {
@@ -330,27 +319,6 @@ fn spoofing(claimed: IpAddr) -> [String; 3] {
         (claimed.to_string(), "the address of another container")
     };
     ["as".to_owned(), whom, format!("spoofed: {why}")]
-}
-
-/// The hosts that own addresses or have said who they are, and to which no route leads.
-fn absent_hosts(report: &Report) -> BTreeSet<String> {
-    let name = |nickname: &str, peer: PeerName| match nickname {
-        "" => peer.to_string(),
-        nickname => nickname.to_owned(),
-    };
-    let pools = report.ipam.iter().chain(&report.pools);
-    let owners = pools
-        .flat_map(|pool| &pool.owners)
-        .filter(|owner| !owner.reachable);
-    let peers = report
-        .router
-        .peers
-        .iter()
-        .filter(|peer| peer.reachable == Reach::Unreachable);
-    let owners = owners.map(|owner| name(&owner.nickname, owner.peer));
-    owners
-        .chain(peers.map(|peer| name(&peer.nickname, peer.name)))
-        .collect()
 }
 
 /// `denied by ingress of default/db`

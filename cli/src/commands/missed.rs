@@ -1,0 +1,148 @@
+//! The hosts that a change of the whole network misses: those that are down or cut off, and those too old to obey.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal};
+
+use anyhow::ensure;
+use weft_api::report::Reach;
+use weft_api::{Client, Report};
+use weft_wire::PeerName;
+
+use crate::caller::{Caller, Done};
+use crate::output::joined;
+
+/// Hosts, each with what people call it.
+type Hosts = BTreeMap<PeerName, String>;
+
+/// The hosts that a change does not take effect on.
+#[derive(Debug, Default)]
+pub(super) struct Missed {
+    down: Hosts,
+    /// Within reach, but with release 0.1, which has no policies, services, gateways or further passwords.
+    too_old: Hosts,
+}
+
+impl Missed {
+    /// Asks the router. Without an answer nobody is named, since the command's own call says what is wrong.
+    pub(super) async fn find(client: &Client) -> Self {
+        client
+            .status()
+            .await
+            .as_ref()
+            .map(Self::of)
+            .unwrap_or_default()
+    }
+
+    fn of(report: &Report) -> Self {
+        let host = |peer: PeerName, nickname: &str| match nickname {
+            "" => (peer, peer.to_string()),
+            nickname => (peer, nickname.to_owned()),
+        };
+        let mut missed = Self::default();
+        // The mesh soon forgets a host that is gone, but its addresses stay its own.
+        for owner in report.all_pools().flat_map(|pool| &pool.owners) {
+            if !owner.reachable {
+                missed.down.extend([host(owner.peer, &owner.nickname)]);
+            }
+        }
+        for peer in &report.router.peers {
+            if peer.reachable == Reach::Unreachable {
+                missed.down.extend([host(peer.name, &peer.nickname)]);
+            } else if peer
+                .version
+                .as_deref()
+                .is_some_and(|version| version.starts_with("0.1."))
+            {
+                missed.too_old.extend([host(peer.name, &peer.nickname)]);
+            }
+        }
+        missed
+    }
+
+    /// Leaves out the hosts with these names or nicknames.
+    pub(super) fn except(mut self, named: &[String]) -> Self {
+        for hosts in [&mut self.down, &mut self.too_old] {
+            hosts.retain(|peer, nickname| {
+                !named.contains(nickname) && !named.contains(&peer.to_string())
+            });
+        }
+        self
+    }
+
+    /// How many hosts are down or cut off.
+    pub(super) fn down(&self) -> usize {
+        self.down.len()
+    }
+
+    /// Such as `host4 is down; host2, host3 are too old`. None if no host is missed.
+    pub(super) fn summary(&self) -> Option<String> {
+        let parts = [are(&self.down, "down"), are(&self.too_old, "too old")];
+        Some(joined(parts.iter().flatten(), "; ")).filter(|summary| !summary.is_empty())
+    }
+
+    /// Names the hosts on which a change of `what`, such as "policies", has not taken effect.
+    pub(super) async fn note(caller: &mut Caller, what: &str) {
+        let missed = Self::find(&caller.client).await;
+        if let Some(down) = are(&missed.down, "not reached") {
+            caller.output.note(&format!("{down}: a host that is down or cut off keeps its old {what} until it connects again"));
+        }
+        if let Some(old) = are(&missed.too_old, "too old") {
+            caller.output.note(&format!(
+                "{old}: a host with weft 0.1 ignores {what} until it is upgraded"
+            ));
+        }
+    }
+
+    /// Names the hosts before a change that may shut them out, and on a terminal asks whether to go on.
+    pub(super) fn confirm(&self, caller: &mut Caller, consequence: &str, force: bool) -> Done {
+        let Some(summary) = self.summary() else {
+            return Ok(());
+        };
+        caller.output.note(&format!("{summary}: {consequence}"));
+        if force || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+            return Ok(());
+        }
+        caller.output.note("go on? [y/N]");
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        ensure!(
+            matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"),
+            "nothing was changed"
+        );
+        Ok(())
+    }
+}
+
+/// Says that these hosts are in some state; none if there are no hosts.
+fn are(hosts: &Hosts, state: &str) -> Option<String> {
+    let mut names: Vec<_> = hosts.values().collect();
+    names.sort();
+    let verb = if names.len() == 1 { "is" } else { "are" };
+    (!names.is_empty()).then(|| format!("{} {verb} {state}", joined(names, ", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::busy;
+
+    #[test]
+    fn hosts_that_are_down_or_too_old_are_named_unless_excepted() {
+        let mut report = busy();
+        (report.ipam, report.pools) = (None, Vec::new());
+        for peer in &mut report.router.peers {
+            (peer.version, peer.reachable) = (Some("0.10.0".to_owned()), Reach::Direct);
+        }
+        assert_eq!(Missed::of(&report).summary(), None);
+
+        report.router.peers[1].version = Some("0.1.0".to_owned());
+        report.router.peers[2].reachable = Reach::Unreachable;
+        report.router.peers[3].reachable = Reach::Unreachable;
+        let summary = Missed::of(&report).summary().unwrap();
+        assert_eq!(summary, "host3, host4 are down; host2 is too old");
+
+        let named = ["host2".to_owned(), report.router.peers[2].name.to_string()];
+        let summary = Missed::of(&report).except(&named).summary().unwrap();
+        assert_eq!(summary, "host4 is down");
+    }
+}

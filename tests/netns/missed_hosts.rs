@@ -1,0 +1,92 @@
+//! A command that changes the whole network names the hosts on which it has no effect.
+
+use super::support::{Lab, SOON, ensure, eventually, possible};
+use super::upgrade::released;
+
+const PASSWORD: &str = "WEFT_PASSWORD=the-password-of-the-first-day";
+
+/// Runs a command on host1, and asserts that it succeeds and says this on standard error.
+fn assert_notes(lab: &Lab, command: &str, expected: &str) {
+    let outcome = lab.exec("host1", &["sh", "-c", command]);
+    assert_eq!(outcome.code, Some(0), "{command}: {outcome:?}");
+    assert!(outcome.said.contains(expected), "{command}: {outcome:?}");
+}
+
+fn assert_all_changes_note(lab: &Lab, expected: &str) {
+    for command in [
+        r#"echo '{"kind": "NetworkPolicy", "metadata": {"name": "deny"}, "spec": {"podSelector": {}}}' | weft policy apply -"#,
+        "weft policy remove deny",
+        "weft service add web --port 80 --label app=web",
+        "weft service remove web",
+        "weft gateway add office --to 10.9.0.0/16 --host host1",
+        "weft gateway remove office",
+        "weft password add",
+    ] {
+        assert_notes(lab, command, expected);
+    }
+}
+
+#[test]
+fn a_host_that_is_down_is_named() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("missed-down", 4, 1);
+    for n in 1..=4 {
+        let launch = [
+            "env",
+            PASSWORD,
+            "weft",
+            "launch",
+            "--ipalloc-init=consensus=4",
+            "host1",
+        ];
+        lab.ok(&format!("host{n}"), &launch);
+    }
+    lab.ok("host1", &["weft", "attach", "netns:c1"]);
+    let list = |end: &str| {
+        eventually("the list counts all hosts", SOON, || {
+            let listed = lab.ok("host1", &["weft", "password", "list"]);
+            ensure(listed.lines().all(|line| line.ends_with(end)), &listed).map(|()| listed)
+        })
+    };
+    let old = list("4 of 4 hosts").split(' ').next().unwrap().to_owned();
+    lab.ok("host4", &["weft", "stop"]);
+    list("3 of 4 hosts; host4 is down");
+    assert_all_changes_note(&lab, "host4 is not reached");
+    list("3 of 4 hosts; host4 is down");
+    assert_notes(
+        &lab,
+        &format!("weft password remove {old}"),
+        "host4 is down",
+    );
+
+    let on_terminal = "echo n | script -qec 'weft revoke host3' /dev/null";
+    let declined = lab.exec("host1", &["sh", "-c", on_terminal]);
+    assert!(
+        declined.printed.contains("nothing was changed"),
+        "{declined:?}"
+    );
+    assert_notes(&lab, "weft revoke host3", "weft: host4 is down: ");
+}
+
+#[test]
+fn a_host_that_is_too_old_is_named() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("missed-old", 2, 1);
+    let is_old = |program: &String| lab.ok("host2", &[program, "--version"]).contains(" 0.1.");
+    let Some(old) = released().into_iter().find(is_old) else {
+        return println!("skipped: WEFT_RELEASED does not name release 0.1");
+    };
+    lab.ok("host1", &["env", PASSWORD, "weft", "launch"]);
+    lab.ok("host2", &["env", PASSWORD, &old, "launch", "host1"]);
+    lab.ok("host1", &["weft", "attach", "netns:c1"]);
+    eventually("host1 knows the version of host2", SOON, || {
+        let peers = lab.report("host1").router.peers;
+        let known = peers.iter().filter(|peer| peer.version.is_some()).count();
+        ensure(known == 2, format!("{peers:?}"))
+    });
+    assert_all_changes_note(&lab, "host2 is too old");
+}
