@@ -18,7 +18,6 @@ use super::frame_buffer::FrameBuffer;
 use super::priority_boost::PriorityBoost;
 use super::send::Sender;
 use super::standing_queue::StandingQueue;
-use super::yielding::Yielding;
 use super::{SHORT, Shared};
 
 /// Reads after which a partial batch is flushed, however busy the TAP is with other traffic.
@@ -39,7 +38,6 @@ struct Loop<'a> {
     alone: bool,
     boost: PriorityBoost,
     standing_queue: StandingQueue,
-    yielding: Yielding,
     /// Whether a failure to reattach to a TAP has been logged.
     without_tap: bool,
 }
@@ -142,7 +140,6 @@ impl<'a> Loop<'a> {
             alone: false,
             boost: PriorityBoost::default(),
             standing_queue: StandingQueue::default(),
-            yielding: Yielding::default(),
             without_tap: false,
         }
     }
@@ -229,18 +226,7 @@ impl<'a> Loop<'a> {
         if let Some(first) = self.boost.note(reads, long, is_empty) {
             hurry(first);
         }
-        if !is_empty && long == 0 {
-            self.let_others_run();
-        }
         read.map(|_| ())
-    }
-
-    fn let_others_run(&mut self) {
-        let begin = Instant::now();
-        if self.yielding.is_due(begin) {
-            thread::yield_now();
-            self.yielding.note(begin, Instant::now());
-        }
     }
 
     /// Sends all that waits for more frames from this TAP.

@@ -43,7 +43,6 @@ mod sources;
 mod standing_queue;
 #[cfg(test)]
 mod tests;
-mod yielding;
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
