@@ -7,15 +7,13 @@
 //! All of `/run` is mounted read-only, because Docker does not start a plugin whose mount source is missing, and the
 //! router's own directory exists only once the router has started.
 
-mod archive;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use serde_json::{Value, json};
+use tar::{Builder, EntryType, Header};
 
-use self::archive::Archive;
 use crate::cannot;
 use crate::docker_client::Docker;
 
@@ -77,18 +75,28 @@ fn archive(router: &Path) -> anyhow::Result<Vec<u8>> {
     let maps = read(Path::new("/proc/self/maps"))?;
     let program = fs::read_link(own).map_err(cannot("read", own))?;
     let libraries = libraries(&String::from_utf8_lossy(&maps), &program);
-    let mut archive = Archive::default();
-    let config = config(router, loader(&libraries).as_deref());
-    archive.file("config.json", 0o644, config.to_string().as_bytes())?;
+    let mut archive = Builder::new(Vec::new());
+    let mut add = |name: &str, kind, mode, data: &[u8]| {
+        let mut header = Header::new_ustar();
+        header.set_entry_type(kind);
+        header.set_mode(mode);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(data.len() as u64);
+        archive.append_data(&mut header, name, data)
+    };
+    let config = config(router, loader(&libraries).as_deref()).to_string();
+    add("config.json", EntryType::Regular, 0o644, config.as_bytes())?;
     for folder in ["rootfs", "rootfs/lib"] {
-        archive.folder(folder)?;
+        add(folder, EntryType::Directory, 0o755, &[])?;
     }
-    archive.file("rootfs/weft", 0o755, &read(own)?)?;
+    add("rootfs/weft", EntryType::Regular, 0o755, &read(own)?)?;
     for library in &libraries {
         let name = library.file_name().unwrap_or_default().to_string_lossy();
-        archive.file(&format!("rootfs/lib/{name}"), 0o755, &read(library)?)?;
+        let name = format!("rootfs/lib/{name}");
+        add(&name, EntryType::Regular, 0o755, &read(library)?)?;
     }
-    Ok(archive.end())
+    Ok(archive.into_inner()?)
 }
 
 /// The files whose code is in a process's memory beside its program: none if it is linked statically.
@@ -184,6 +192,26 @@ mod tests {
 7f0000300000-7f0000310000 r-xp 00000000 fe:00 4    /usr/lib/x86_64-linux-gnu/ld-linux-x86-64.so.2
 7fff00000000-7fff00002000 r-xp 00000000 00:00 0    [vdso]
 ";
+
+    #[test]
+    fn the_archive_has_the_configuration_and_an_executable_program() {
+        let bytes = archive(Path::new("/run/weft/weft.sock")).unwrap();
+        let mut archive = tar::Archive::new(bytes.as_slice());
+        let entries = archive.entries().unwrap().take(4).map(|entry| {
+            let header = entry.unwrap().header().clone();
+            let (path, mode) = (header.path().unwrap(), header.mode().unwrap());
+            format!("{} {mode:o} {}", path.display(), header.uid().unwrap())
+        });
+        assert_eq!(
+            entries.collect::<Vec<_>>(),
+            [
+                "config.json 644 0",
+                "rootfs 755 0",
+                "rootfs/lib 755 0",
+                "rootfs/weft 755 0"
+            ]
+        );
+    }
 
     #[test]
     fn the_plugin_has_the_libraries_the_program_has() {
