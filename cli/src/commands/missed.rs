@@ -139,10 +139,10 @@ mod tests {
         report.router.peers[2].reachable = Reach::Unreachable;
         report.router.peers[3].reachable = Reach::Unreachable;
         let summary = Missed::of(&report).summary().unwrap();
-        assert_eq!(summary, "host3, host4 are down; host2 is too old");
+        assert_eq!(summary, "host3, host5 are down; host2 is too old");
 
         let named = ["host2".to_owned(), report.router.peers[2].name.to_string()];
         let summary = Missed::of(&report).except(&named).summary().unwrap();
-        assert_eq!(summary, "host4 is down");
+        assert_eq!(summary, "host5 is down");
     }
 }

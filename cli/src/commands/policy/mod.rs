@@ -14,9 +14,7 @@ use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::policy::{
     ApplyPolicies, DeniedBy, DeniedFlow, PolicyInfo, SPOOFED, Source, TestPolicies, TestedPolicies,
 };
-use weft_api::report::{Reach, Report};
 use weft_desired::policy::{Direction, Policy, PolicyId};
-use weft_wire::PeerName;
 
 use crate::caller::{Caller, Done};
 use crate::commands::missed::Missed;
