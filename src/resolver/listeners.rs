@@ -153,8 +153,22 @@ impl Places {
                     return;
                 },
                 () = sleep(CHECK_INTERVAL) => {}
+                () = self.disturbed() => {}
             }
         }
+    }
+
+    /// Waits until another program may have changed one of the resolver's nftables tables.
+    async fn disturbed(&mut self) {
+        match &mut self.way {
+            Way::Stations(stations) => tokio::select! {
+                () = stations.untracked.disturbed() => {}
+                () = self.redirection.disturbed() => {}
+            },
+            Way::Host { .. } => self.redirection.disturbed().await,
+        }
+        // A firewall's reload is a burst of changes.
+        sleep(Duration::from_millis(100)).await;
     }
 
     /// Reconciles all listeners and returns what failed.
@@ -270,7 +284,9 @@ impl Means {
     async fn keep_stations(&self, stations: &mut Stations, reach: &Reach) -> Vec<String> {
         let mut trouble = Vec::new();
         let Stations { places, untracked } = stations;
-        untracked.set(&reach.bridges.keys().cloned().collect());
+        untracked
+            .set(&reach.bridges.keys().cloned().collect())
+            .await;
         let wanted = sides(reach);
         places.retain(|side, place| wanted.get(side) == Some(&place.network));
         for (side, network) in wanted {

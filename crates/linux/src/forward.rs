@@ -105,7 +105,9 @@ pub async fn bridges() -> BTreeSet<String> {
     let listed = spawn_blocking(|| {
         let filters = xtables::all();
         let rules = filters.iter().flat_map(xtables::Filter::ours);
-        bridges_in(rules.chain(nft::ours()))
+        let mut bridges = bridges_in(rules);
+        bridges.extend(nft::bridges());
+        bridges
     });
     listed.await.unwrap_or_default()
 }

@@ -3,6 +3,7 @@
 
 pub mod redirected;
 pub mod station;
+mod table;
 pub mod untracked;
 
 use std::collections::BTreeSet;
@@ -10,12 +11,13 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use tracing::debug;
+use weft_desired::tables::resolver::{REDIRECTED, UNTRACKED};
 
 use crate::addresses::{destination_of, masked_v4};
 use crate::bridge::BridgeError;
 use crate::links::mac_of;
 use crate::netlink::{NetlinkResultExt, attribute};
-use crate::{Netlink, NetlinkError, ruleset};
+use crate::{Netlink, NetlinkError, nftables};
 
 /// Puts the resolver's address on the bridges, and has what is sent from it to the pools leave by them,
 /// whatever the host's own routes say of them. The host needs no address in a pool.
@@ -96,10 +98,9 @@ pub async fn remove_dns_address(
     bridge: &str,
     addr: Ipv4Addr,
 ) -> Result<(), NetlinkError> {
-    for table in [untracked::TABLE, redirected::TABLE] {
-        // Where there is no `nft` there is nothing to take back.
-        if let Err(error) = ruleset::remove(table).await {
-            debug!(table, %error, "no rules for the resolver are removed");
+    for table in [UNTRACKED, REDIRECTED] {
+        if let Err(error) = nftables::delete_table(table) {
+            debug!(%error, "no rules for the resolver are removed");
         }
     }
     clear(netlink, &[bridge], addr).await

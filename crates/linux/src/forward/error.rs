@@ -9,7 +9,7 @@ use crate::masquerade::MasqueradeError;
 pub enum ForwardError {
     /// The kernel shows frames to a filter, and there is no tool to let them pass.
     #[error(
-        "the host's packet filter sees frames between containers, and without `iptables` or `nft` weft cannot have them accepted: install one with `apt-get install iptables`"
+        "the host's packet filter sees frames between containers, and without `iptables` weft cannot have them accepted: install it with `apt-get install iptables`"
     )]
     NoTool,
     /// The tool cannot be run, or refused.
@@ -22,6 +22,9 @@ pub enum ForwardError {
         /// What it said.
         said: String,
     },
+    /// A chain of nftables cannot be read or changed.
+    #[error("frames between containers may be dropped by the host's packet filter: {0}")]
+    Nftables(#[from] crate::nftables::Error),
     /// firewalld lets no other program modify its chains.
     #[error(
         "frames between containers may be dropped by firewalld: run `firewall-cmd --permanent --zone=trusted --add-interface={bridge}` and `firewall-cmd --reload` ({said})"
@@ -29,7 +32,7 @@ pub enum ForwardError {
     Firewalld {
         /// The bridge.
         bridge: String,
-        /// What `nft` said.
+        /// Why its table cannot be changed.
         said: String,
     },
     /// firewalld treats frames between containers as spoofed.

@@ -7,18 +7,25 @@ use std::io::Read;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use weft_desired::nft::Verdict;
+
 use super::{ForwardError, Forwarding};
+use crate::nftables::Error;
+use crate::nftables::foreign::{ListedRule, Term};
 
 /// Whether a bridge is in the trusted zone, judging by the rules in firewalld's table. This works even if firewalld
 /// cannot be queried, as from a container.
-pub(super) fn trusts(table: &str, bridge: &str) -> bool {
-    let from = format!("iifname \"{bridge}\" goto filter_FWD");
-    let mut rules = table.lines().map(str::trim);
-    rules.any(|rule| rule.starts_with(&from) && rule.ends_with(&format!("_{ZONE}")))
+pub(super) fn trusts(rules: &[ListedRule], bridge: &str) -> bool {
+    rules.iter().any(|rule| {
+        let [Term::Iifname(name), Term::Verdict(Verdict::Goto(chain))] = &rule.terms[..] else {
+            return false;
+        };
+        name == bridge && chain.starts_with("filter_FWD") && chain.ends_with(&format!("_{ZONE}"))
+    })
 }
 
 /// Asks firewalld to accept traffic across a bridge. `refusal` is the error that made this necessary.
-pub(super) fn accept(bridge: &str, refusal: &ForwardError) -> Result<Forwarding, ForwardError> {
+pub(super) fn accept(bridge: &str, refusal: &Error) -> Result<Forwarding, ForwardError> {
     let of_bridge = format!("--get-zone-of-interface={bridge}");
     let done = match ask(&[&of_bridge]).as_deref() {
         Some(ZONE) => return Ok(Forwarding::Accepted),
@@ -42,7 +49,7 @@ pub(super) fn forget(bridge: &str) {
     let _ = ask(&[IN_ZONE, &format!("--remove-interface={bridge}")]);
 }
 
-fn trouble(bridge: &str, refusal: &ForwardError) -> ForwardError {
+fn trouble(bridge: &str, refusal: &Error) -> ForwardError {
     ForwardError::Firewalld {
         bridge: bridge.to_owned(),
         said: refusal.to_string(),

@@ -6,8 +6,11 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use weft_desired::nft::{Hook, Verdict};
+
 use super::xtables::Family;
-use super::{ForwardError, Forwarding, firewalld, nft};
+use super::{ForwardError, Forwarding, firewalld};
+use crate::nftables::foreign::{ListedRule, Term, chains};
 
 /// Looks for such a rule.
 ///
@@ -19,23 +22,22 @@ pub(super) fn check(bridges: &BTreeSet<String>) -> Result<Forwarding, ForwardErr
     if is_known || !Family::V6.is_filtered() {
         return Ok(Forwarding::NotFiltered);
     }
-    let chains = nft::chains("prerouting")?;
+    let chains = chains(Hook::Prerouting)?;
     let chains = chains
         .iter()
         .filter(|chain| chain.table == firewalld::TABLE);
     for chain in chains {
-        if chain.rules()?.iter().any(|rule| wants_way_back(rule)) {
+        if chain.rules()?.iter().any(wants_way_back) {
             return Err(ForwardError::ReversePath);
         }
     }
     Ok(Forwarding::NotFiltered)
 }
 
-/// `meta nfproto ipv6 fib saddr . mark . iif oif missing drop`; newer tools print `check missing`.
-fn wants_way_back(rule: &str) -> bool {
-    ["fib saddr", ". iif ", "missing drop"]
-        .iter()
-        .all(|part| rule.contains(part))
+/// `meta nfproto ipv6 fib saddr . mark . iif oif missing drop`
+fn wants_way_back(rule: &ListedRule) -> bool {
+    rule.terms
+        .ends_with(&[Term::NoReversePath, Term::Verdict(Verdict::Drop)])
 }
 
 /// Whether a route leads to containers at a bridge, by the kernel's list: destination and prefix length first, the link

@@ -5,8 +5,10 @@
 use std::fs;
 use std::process::Output;
 
+use weft_desired::nft::{self, TableId};
+
 use super::{COMMENT, ForwardError, Forwarding, Pass, printed, refused, run};
-use crate::nfnetlink::{generation, lacks_table};
+use crate::nftables;
 
 /// An IP version; each has its own filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,14 +42,14 @@ impl Family {
 
     /// Whether the filter of iptables-nft is in use in this network namespace.
     pub(super) fn has_nft_filter(self) -> bool {
-        generation().is_some() && !lacks_table(&format!("{} filter", self.nft_name()))
+        nftables::exists(TableId::new(self.in_nftables(), TABLE))
     }
 
     /// What nftables calls it.
-    pub(super) const fn nft_name(self) -> &'static str {
+    pub(super) const fn in_nftables(self) -> nft::Family {
         match self {
-            Self::V4 => "ip",
-            Self::V6 => "ip6",
+            Self::V4 => nft::Family::Ip,
+            Self::V6 => nft::Family::Ip6,
         }
     }
 
@@ -199,6 +201,8 @@ fn rule(bridge: &str, pass: Pass) -> Vec<String> {
     words
 }
 
+/// The table that filters.
+pub(super) const TABLE: &str = "filter";
 /// The chain for forwarded packets.
 pub(super) const FORWARD: &str = "FORWARD";
 /// The chain that Docker creates for user rules, jumps to first, and never flushes.

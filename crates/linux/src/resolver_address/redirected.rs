@@ -1,51 +1,54 @@
 //! Redirects DNS queries for other addresses of this host to the resolver's own address.
 //!
-//! Weave Net containers query the address of Docker's bridge. Packets to a host address traverse the input rules, where
-//! a firewall such as ufw drops them; packets to a [`super::station`] are forwarded, like all outbound container
-//! traffic. So the table `ip weft_asked` redirects queries to the station.
+//! [`redirected`] says why.
 //!
 //! Only queries to bridge addresses are redirected. A client of another address, for example on the host's LAN, passes
 //! the host's input rules but might not pass its forwarding rules.
 
-use std::fmt::Write as _;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use rtnetlink::packet_route::link::InfoKind;
 use tracing::debug;
+use weft_desired::tables::resolver::{REDIRECTED, redirected};
 
+use super::table::ResolverTable;
 use crate::forward::ipv4;
 use crate::links::is_kind;
-use crate::ruleset::OptionalTable;
 use crate::{Netlink, NetlinkError};
 
 /// The rules, as they are kept.
 #[derive(Debug)]
-pub struct Redirection(OptionalTable);
+pub struct Redirection(ResolverTable);
 
 impl Redirection {
-    /// Begins without any. To be called on a tokio runtime.
+    /// Begins without any.
     pub fn start() -> Self {
         let harm =
             "containers that ask for names at another address of this host may get no answers";
-        Self(OptionalTable::start(TABLE, LIST, harm))
+        Self(ResolverTable::new(REDIRECTED, harm))
     }
 
     /// Redirects queries for those of these addresses that are on bridges to the resolver at `to`. Call this
     /// periodically, since addresses and settings may change.
     pub async fn keep(&mut self, netlink: &Netlink, to: Ipv4Addr, asked: &[SocketAddr]) {
         match at_bridges(netlink, asked).await {
-            Ok(asked) if ipv4::is_on() => self.0.set(script(to, &asked)),
+            Ok(asked) if ipv4::is_on() => self.0.sync(redirected(to, &asked)).await,
             // Nothing would arrive there.
-            Ok(_) => self.0.set(String::new()),
+            Ok(_) => self.0.sync(None).await,
             Err(error) => {
                 debug!(%error, "the rules for other addresses of the resolver stay as they are");
             }
         }
     }
 
+    /// Waits until another program may have changed the rules.
+    pub async fn disturbed(&mut self) {
+        self.0.disturbed().await;
+    }
+
     /// Takes the rules back.
-    pub async fn end(self) {
-        self.0.end().await;
+    pub async fn end(mut self) {
+        self.0.sync(None).await;
     }
 }
 
@@ -67,36 +70,6 @@ async fn at_bridges(
     };
     Ok(asked.iter().filter(is_there).copied().collect())
 }
-
-fn script(to: Ipv4Addr, asked: &[SocketAddr]) -> String {
-    let mut script = String::new();
-    for at in asked {
-        let IpAddr::V4(ip) = at.ip() else { continue };
-        if ip.is_loopback() || ip.is_unspecified() {
-            continue;
-        }
-        if script.is_empty() {
-            script.push_str(BEGIN);
-        }
-        for transport in ["udp", "tcp"] {
-            // Writing to a string cannot fail.
-            let _ = writeln!(
-                script,
-                "add rule ip weft_asked asked ip daddr {ip} {transport} dport {} dnat to {to}:53",
-                at.port()
-            );
-        }
-    }
-    script
-}
-
-/// Just before Docker, which sends on what goes to ports that containers publish.
-const BEGIN: &str = "\
-add table ip weft_asked
-add chain ip weft_asked asked { type nat hook prerouting priority -105; policy accept; }
-";
-pub(super) const TABLE: &str = "ip weft_asked";
-const LIST: &[&str] = &["list", "table", "ip", "weft_asked"];
 
 #[cfg(test)]
 mod tests {
