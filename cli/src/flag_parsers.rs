@@ -119,8 +119,8 @@ impl FromStr for DnsAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let found = endpoint(text).map(|(ip, port)| (ip, port.unwrap_or(53)));
-        found
+        endpoint(text)
+            .map(|(ip, port)| (ip, port.unwrap_or(53)))
             .map(|found| Self(found.into()))
             .ok_or_else(|| format!("{text:?} is not IP or IP:PORT"))
     }
@@ -160,8 +160,8 @@ impl FromStr for StatusAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let found = listener(text).map(|(ip, port)| (ip, port.unwrap_or(6782)));
-        found
+        listener(text)
+            .map(|(ip, port)| (ip, port.unwrap_or(6782)))
             .map(|found| Self(found.into()))
             .ok_or_else(|| format!("{text:?} is not IP or IP:PORT"))
     }

@@ -133,9 +133,10 @@ impl Output {
     /// # Errors
     /// The write fails. A closed pipe is an error too, since there is no reader for the next line.
     pub(crate) fn line(&mut self, value: &(impl Serialize + Display)) -> io::Result<()> {
-        let line = match self.json {
-            true => serde_json::to_string(value)?,
-            false => value.to_string(),
+        let line = if self.json {
+            serde_json::to_string(value)?
+        } else {
+            value.to_string()
         };
         writeln!(self.results, "{}", printable(&line))?;
         self.results.flush()
@@ -205,25 +206,30 @@ pub(crate) fn table_with_trouble<T>(
     trouble: impl Fn(&T) -> &Vec<String>,
 ) -> String {
     let lines = table(&all.iter().map(row).collect::<Vec<_>>());
-    let lines = lines.lines().zip(all).map(|(line, one)| {
-        let trouble = trouble(one).iter().map(|why| format!("  {why}\n"));
-        format!("{line}\n{}", trouble.collect::<String>())
-    });
-    lines.collect()
+    lines
+        .lines()
+        .zip(all)
+        .map(|(line, one)| {
+            let trouble = trouble(one).iter().map(|why| format!("  {why}\n"));
+            format!("{line}\n{}", trouble.collect::<String>())
+        })
+        .collect()
 }
 
 /// Formats rows, with each column as wide as its content.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column));
-        cells
+        rows.iter()
+            .filter_map(|row| row.get(column))
             .map(|cell| cell.chars().count())
             .max()
             .unwrap_or_default()
     };
     let line = |row: &Vec<String>| {
-        let cells = row.iter().enumerate();
-        let cells = cells.map(|(column, cell)| format!("{cell:0$}", width(column)));
+        let cells = row
+            .iter()
+            .enumerate()
+            .map(|(column, cell)| format!("{cell:0$}", width(column)));
         format!("{}\n", joined(cells, "  ").trim_end())
     };
     rows.iter().map(line).collect()

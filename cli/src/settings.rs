@@ -17,8 +17,10 @@ pub(crate) fn all(
         return Vec::new();
     };
     // Hidden flags have no effect, or are aliases of visible ones.
-    let args = launch.get_arguments().filter(|arg| !arg.is_hide_set());
-    args.filter_map(|arg| setting(arg, matches, variables))
+    launch
+        .get_arguments()
+        .filter(|arg| !arg.is_hide_set())
+        .filter_map(|arg| setting(arg, matches, variables))
         .collect()
 }
 
@@ -32,8 +34,12 @@ fn setting(arg: &Arg, matches: &ArgMatches, variables: &Variables) -> Option<Set
         return None;
     }
     let source = matches.value_source(id);
-    let raw = matches.get_raw(id).into_iter().flatten();
-    let raw: Vec<_> = raw.map(|value| value.to_string_lossy()).collect();
+    let raw: Vec<_> = matches
+        .get_raw(id)
+        .into_iter()
+        .flatten()
+        .map(|value| value.to_string_lossy())
+        .collect();
     let is_secret = arg.is_hide_env_values_set() && !raw.is_empty();
     let flag = arg.get_long().map(|long| format!("--{long}"));
     let given = matches!(

@@ -104,10 +104,12 @@ fn config_file(
     let Some(launch) = launch.filter(|_| counts) else {
         return Ok(ConfigFile::default());
     };
-    let file = read().and_then(|file| file.check(launch.get_arguments()).map(|()| file));
-    let mut file = file.map_err(|error| Error::raw(ErrorKind::Io, format!("{error:#}\n")))?;
-    let given = matches.subcommand();
-    let given = given.and_then(|(_, matches)| matches.try_get_raw("password").ok()?);
+    let mut file = read()
+        .and_then(|file| file.check(launch.get_arguments()).map(|()| file))
+        .map_err(|error| Error::raw(ErrorKind::Io, format!("{error:#}\n")))?;
+    let given = matches
+        .subcommand()
+        .and_then(|(_, matches)| matches.try_get_raw("password").ok()?);
     let is_password = |text: &OsStr| !secret(&text.to_string_lossy()).is_empty();
     if given.into_iter().flatten().any(is_password) {
         // Where both are in one place the file with the password wins.
@@ -183,8 +185,13 @@ fn clean(
         };
         let by_variable = source == Some(ValueSource::EnvVariable);
         let is_given = by_variable || source == Some(ValueSource::CommandLine);
-        let raw = matches.try_get_raw(id).ok().flatten();
-        let raw = raw.filter(|_| is_given).into_iter().flatten();
+        let raw = matches
+            .try_get_raw(id)
+            .ok()
+            .flatten()
+            .filter(|_| is_given)
+            .into_iter()
+            .flatten();
         let mut values = all_cleaned(arg, raw.map(OsStr::new))?;
         let variable = arg.get_env().filter(|_| by_variable);
         let mut origin = variable.map(|name| name.to_string_lossy().into_owned());
@@ -250,8 +257,7 @@ fn all_cleaned<'a>(
     arg: &Arg,
     raw: impl Iterator<Item = &'a OsStr>,
 ) -> Result<Vec<OsString>, Error> {
-    let values = raw.map(|raw| cleaned(arg, raw));
-    values
+    raw.map(|raw| cleaned(arg, raw))
         .collect::<Result<Vec<_>, _>>()
         .map(|all| all.concat())
 }
@@ -278,9 +284,10 @@ fn cleaned(arg: &Arg, raw: &OsStr) -> Result<Vec<OsString>, Error> {
     }
     // Names, paths and labels may have anything in them.
     let open = [TypeId::of::<String>(), TypeId::of::<(String, String)>()];
-    let text = match is_path || open.iter().any(|open| kind == *open) {
-        true => text.as_str(),
-        false => without_remark(&text),
+    let text = if is_path || open.iter().any(|open| kind == *open) {
+        text.as_str()
+    } else {
+        without_remark(&text)
     };
     if arg.get_value_delimiter().is_none() {
         return kept(unquoted(text).into());
@@ -293,8 +300,10 @@ fn cleaned(arg: &Arg, raw: &OsStr) -> Result<Vec<OsString>, Error> {
 }
 
 fn cut(arg: &Arg) -> Error {
-    let named = arg.get_env().map(OsStr::to_string_lossy);
-    let named = named.unwrap_or_else(|| arg.get_id().as_str().into());
+    let named = arg
+        .get_env()
+        .map(OsStr::to_string_lossy)
+        .unwrap_or_else(|| arg.get_id().as_str().into());
     Error::raw(
         ErrorKind::InvalidUtf8,
         format!("{named} holds UTF-16 text that a shell has truncated: save the file as UTF-8\n"),
@@ -307,8 +316,9 @@ fn is_free_text(arg: &Arg) -> bool {
 }
 
 fn empty_means_something(arg: &Arg) -> bool {
-    let help = arg.get_help().map(ToString::to_string);
-    help.is_some_and(|help| help.contains("\"\""))
+    arg.get_help()
+        .map(ToString::to_string)
+        .is_some_and(|help| help.contains("\"\""))
 }
 
 const RESET: &str = "reset";
@@ -345,14 +355,17 @@ pub(crate) fn number<N: TryFrom<u64>>(
         let Some(number) = number else {
             return Err(format!("{text} is not a {what}"));
         };
-        let fits = range.contains(&number).then(|| N::try_from(number).ok());
-        fits.flatten().ok_or_else(|| {
-            format!(
-                "{text} is out of range: give a {what} from {} to {}",
-                range.start(),
-                range.end()
-            )
-        })
+        range
+            .contains(&number)
+            .then(|| N::try_from(number).ok())
+            .flatten()
+            .ok_or_else(|| {
+                format!(
+                    "{text} is out of range: give a {what} from {} to {}",
+                    range.start(),
+                    range.end()
+                )
+            })
     }
 }
 
@@ -377,8 +390,9 @@ pub(crate) fn seconds(most: u32) -> impl Fn(&str) -> Result<u32, String> + Clone
     move |text| {
         let whole = time(text).filter(|time| time.subsec_nanos() == 0);
         let seconds = whole.ok_or_else(|| format!("{text} is not a number of seconds"))?;
-        let fits = u32::try_from(seconds.as_secs()).ok();
-        fits.filter(|seconds| *seconds <= most)
+        u32::try_from(seconds.as_secs())
+            .ok()
+            .filter(|seconds| *seconds <= most)
             .ok_or_else(|| format!("{text} is out of range: give at most {most} seconds"))
     }
 }
@@ -438,8 +452,7 @@ mod tests {
     }
 
     fn asked(words: &[&str]) -> Result<Weft, Error> {
-        let words = ["weft"].iter().chain(words).map(OsString::from);
-        let words: Vec<_> = words.collect();
+        let words: Vec<_> = ["weft"].iter().chain(words).map(OsString::from).collect();
         parse_with(&words, || Ok(ConfigFile::default())).map(|asked| asked.parsed)
     }
 
@@ -510,8 +523,11 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("weft.toml");
         std::fs::write(&path, text).unwrap();
-        let words = ["weft", "launch"].iter().chain(words).map(OsString::from);
-        let words: Vec<_> = words.collect();
+        let words: Vec<_> = ["weft", "launch"]
+            .iter()
+            .chain(words)
+            .map(OsString::from)
+            .collect();
         let asked = parse_with::<Weft>(&words, || ConfigFile::open(&path)).unwrap();
         match asked.parsed.command {
             Words::Launch(args) => *args,

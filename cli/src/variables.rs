@@ -32,11 +32,11 @@ pub fn unknown(definition: &Command, set: impl Iterator<Item = String>) -> Vec<S
         commands.extend(command.get_subcommands());
     }
     let letters = |name: &str| name.replace('_', "");
-    let ours = set.filter(|name| {
+    set.filter(|name| {
         let foreign = NOT_MEANT_FOR_US.iter().any(|start| name.starts_with(start));
         name.starts_with("WEFT_") && !foreign && !known.contains(name)
-    });
-    ours.map(|name| {
+    })
+    .map(|name| {
         let meant = known.iter().find(|known| letters(known) == letters(&name));
         let hint = match meant {
             Some(meant) => format!("{meant} is"),
@@ -76,20 +76,23 @@ impl Variables {
 
     /// Where the value of a flag comes from, unless it was typed.
     pub(crate) fn origin(&self, flag: &str) -> Option<&str> {
-        let found = self.0.iter().find(|(given, _)| given == flag);
-        found.map(|(_, origin)| origin.as_str())
+        self.0
+            .iter()
+            .find(|(given, _)| given == flag)
+            .map(|(_, origin)| origin.as_str())
     }
 
     /// Replaces the flags in a text with the variables that set them.
     pub fn named(&self, text: &str) -> String {
         let named = |word: &str| {
-            let mut used = self.0.iter();
-            let used = used.find_map(|(flag, variable)| {
-                let rest = word.strip_prefix(flag.as_str())?;
-                let whole = !rest.starts_with(|c: char| c.is_alphanumeric() || c == '-');
-                whole.then(|| format!("{variable}{rest}"))
-            });
-            used.unwrap_or_else(|| word.to_owned())
+            self.0
+                .iter()
+                .find_map(|(flag, variable)| {
+                    let rest = word.strip_prefix(flag.as_str())?;
+                    let whole = !rest.starts_with(|c: char| c.is_alphanumeric() || c == '-');
+                    whole.then(|| format!("{variable}{rest}"))
+                })
+                .unwrap_or_else(|| word.to_owned())
         };
         text.split(' ').map(named).collect::<Vec<_>>().join(" ")
     }
@@ -97,10 +100,10 @@ impl Variables {
     /// Rewrites an error to name the variable that the value came from.
     pub(crate) fn blame(&self, mut error: Error) -> Error {
         let blamed = match error.get(ContextKind::InvalidArg) {
-            Some(ContextValue::String(arg)) => {
-                let flag = arg.split([' ', '[']).next();
-                flag.and_then(|flag| self.origin(flag))
-            }
+            Some(ContextValue::String(arg)) => arg
+                .split([' ', '['])
+                .next()
+                .and_then(|flag| self.origin(flag)),
             _ => None,
         };
         if let Some(variable) = blamed {

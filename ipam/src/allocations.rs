@@ -119,8 +119,11 @@ impl Space {
         &self,
         container: &ContainerId,
     ) -> impl Iterator<Item = (Addr, Holding)> + use<'_> {
-        let held = self.held.get(container).into_iter().flatten();
-        held.map(|(addr, holding)| (*addr, *holding))
+        self.held
+            .get(container)
+            .into_iter()
+            .flatten()
+            .map(|(addr, holding)| (*addr, *holding))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&ContainerId, Addr, Holding)> {
@@ -203,13 +206,13 @@ impl Space {
         };
         let before = Span { end: from, ..hosts };
         let unused = [after, before].into_iter().find_map(|part| {
-            let mut parts = own.iter().map(|span| span.intersect(part));
-            parts.find_map(|span| self.first_unused(span, avoid))
+            own.iter()
+                .map(|span| span.intersect(part))
+                .find_map(|span| self.first_unused(span, avoid))
         });
         let ours = |addr: Addr| own.iter().any(|span| span.contains(addr));
         unused.or_else(|| {
-            let mut freed = self.freed_order.values().copied();
-            freed.find(|addr| {
+            self.freed_order.values().copied().find(|addr| {
                 let free = !avoid.contains(addr) && !self.quarantines.addrs().contains(addr);
                 hosts.contains(*addr) && ours(*addr) && free
             })
@@ -251,8 +254,7 @@ impl Space {
     }
 
     fn first_unused(&self, span: Span, avoid: &BTreeSet<Addr>) -> Option<Addr> {
-        let mut candidates = (span.start..span.end).map(Addr::from_bits);
-        candidates.find(|addr| {
+        (span.start..span.end).map(Addr::from_bits).find(|addr| {
             !self.used.contains_key(addr)
                 && !self.freed.contains_key(addr)
                 && !self.quarantines.addrs().contains(addr)

@@ -213,16 +213,18 @@ impl Allocator {
 
     /// A container's addresses and their prefix lengths, without those it lost to another peer.
     pub fn lookup(&self, container: &ContainerId) -> Vec<(Addr, u8)> {
-        let held = self.space.of(container);
-        held.filter(|(_, h)| !matches!(h.hold, Hold::Conflict(_)))
+        self.space
+            .of(container)
+            .filter(|(_, h)| !matches!(h.hold, Hold::Conflict(_)))
             .map(|(addr, holding)| (addr, holding.prefix))
             .collect()
     }
 
     /// All addresses held on this host with their prefix lengths, lost ones included.
     pub fn holders(&self) -> impl Iterator<Item = (&ContainerId, Addr, u8)> {
-        let held = self.space.iter();
-        held.map(|(container, addr, holding)| (container, addr, holding.prefix))
+        self.space
+            .iter()
+            .map(|(container, addr, holding)| (container, addr, holding.prefix))
     }
 
     /// Sets the host's uptime, sleep included; to be called before any other method.
@@ -315,10 +317,10 @@ impl Allocator {
             (self.quarantine_deadline(), "end a quarantine"),
             (self.retire_deadline(), "give up a range that nobody needs"),
         ];
-        let due = timers
+        timers
             .into_iter()
-            .filter_map(|(at, why)| at.map(|at| (at, why)));
-        due.min_by_key(|(at, _)| *at)
+            .filter_map(|(at, why)| at.map(|at| (at, why)))
+            .min_by_key(|(at, _)| *at)
     }
 
     /// The pool.
@@ -460,8 +462,10 @@ impl Allocator {
     }
 
     fn quarantine_deadline(&self) -> Option<Instant> {
-        let next = self.space.quarantines.next();
-        next.map(|uptime| self.clock.instant(uptime))
+        self.space
+            .quarantines
+            .next()
+            .map(|uptime| self.clock.instant(uptime))
     }
 
     fn reconsider_requests(&mut self, now: Instant) {

@@ -186,9 +186,10 @@ impl Field for Cidr {
 }
 
 fn read_addr(r: &mut Reader<'_>, is_ipv6: bool, what: &'static str) -> Result<Addr, Malformed> {
-    let addr = match is_ipv6 {
-        false => Ipv4Addr::from_bits(r.u32(what)?).into(),
-        true => Addr::from_bits(r.u128(what)?),
+    let addr = if is_ipv6 {
+        Addr::from_bits(r.u128(what)?)
+    } else {
+        Ipv4Addr::from_bits(r.u32(what)?).into()
     };
     // An IPv4 address in the long form would be written in the short one.
     (addr.is_ipv6() == is_ipv6)

@@ -40,8 +40,8 @@ pub struct Decision {
 
 impl Decision {
     pub(crate) fn ranges(&self) -> Vec<Span> {
-        let spans = self.spans.iter();
-        spans
+        self.spans
+            .iter()
             .map(|(first, last)| Span::between(*first, *last))
             .collect()
     }

@@ -78,8 +78,9 @@ pub(crate) type Promises<V> = BTreeMap<PeerName, Option<(Ballot, V)>>;
 /// The value that a proposer must take after these promises: the one accepted under the highest ballot.
 pub(crate) fn accepted_before<V>(promises: &Promises<V>) -> Option<&V> {
     let accepted = promises.values().flatten();
-    let last = accepted.max_by_key(|(ballot, _)| *ballot);
-    last.map(|(_, value)| value)
+    accepted
+        .max_by_key(|(ballot, _)| *ballot)
+        .map(|(_, value)| value)
 }
 
 /// A proposer: one attempt at a time, each with a higher ballot than the last.
@@ -258,11 +259,15 @@ impl<V: Clone> Proposer<V> {
 
     /// When the next attempt or the wait for promises is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let grace = self.attempt.as_ref().and_then(|a| match &a.phase {
-            Phase::Preparing { grace, .. } => *grace,
-            Phase::Accepting { .. } => None,
-        });
-        grace.into_iter().chain(self.retry).min()
+        self.attempt
+            .as_ref()
+            .and_then(|a| match &a.phase {
+                Phase::Preparing { grace, .. } => *grace,
+                Phase::Accepting { .. } => None,
+            })
+            .into_iter()
+            .chain(self.retry)
+            .min()
     }
 
     fn phase_of(&mut self, ballot: Ballot) -> Option<&mut Phase<V>> {

@@ -172,12 +172,13 @@ impl Pools {
     /// See [`AddPoolError`]; nothing was changed.
     pub fn add(&mut self, subnet: Cidr, now: Instant) -> Result<Cidr, AddPoolError> {
         if let Some(pool) = self.overlapping(subnet) {
-            return match pool.prefix() <= subnet.prefix() {
-                true => Ok(pool),
-                false => Err(AddPoolError::Overlaps {
+            return if pool.prefix() <= subnet.prefix() {
+                Ok(pool)
+            } else {
+                Err(AddPoolError::Overlaps {
                     pool: subnet,
                     with: pool,
-                }),
+                })
             };
         }
         self.join(subnet, now)?;
@@ -192,8 +193,9 @@ impl Pools {
         subnet: Option<Cidr>,
         now: Instant,
     ) {
-        let pool = subnet.and_then(|subnet| self.overlapping(subnet));
-        let pool = pool.or_else(|| self.default_pool());
+        let pool = subnet
+            .and_then(|subnet| self.overlapping(subnet))
+            .or_else(|| self.default_pool());
         match pool.and_then(|pool| self.allocators.get_mut(&pool)) {
             Some(allocator) => allocator.allocate(id, container, subnet, now),
             None => self.answer(id, Err(RequestError::NoPool)),
@@ -269,8 +271,10 @@ impl Pools {
     /// Takes over the ranges of a peer that is gone for good, in every pool; returns how many addresses those
     /// are. See [`Allocator::take_over`].
     pub fn take_over(&mut self, peer: PeerName, now: Instant) -> u128 {
-        let all = self.allocators.values_mut();
-        all.map(|a| a.take_over(peer, now)).sum()
+        self.allocators
+            .values_mut()
+            .map(|a| a.take_over(peer, now))
+            .sum()
     }
 
     /// Hands all our ranges to other peers. Returns the new owner in the first pool where we had any. See
@@ -400,8 +404,9 @@ impl Pools {
 
     /// When to call [`Self::handle_timeout`], and what for.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        let all = self.allocators.values();
-        all.filter_map(Allocator::poll_timeout)
+        self.allocators
+            .values()
+            .filter_map(Allocator::poll_timeout)
             .min_by_key(|(at, _)| *at)
     }
 
@@ -421,8 +426,11 @@ impl Pools {
     /// Pools of other peers that cannot be ours too, each with one of the peers and the reason. No frames flow
     /// to those peers.
     pub fn conflicting(&self) -> impl Iterator<Item = (Cidr, PeerName, AddPoolError)> {
-        let here = self.conflicting.iter();
-        let mut here = here.filter(|((_, peer), _)| self.is_here(peer)).peekable();
+        let mut here = self
+            .conflicting
+            .iter()
+            .filter(|((_, peer), _)| self.is_here(peer))
+            .peekable();
         std::iter::from_fn(move || {
             let ((pool, peer), why) = here.next()?;
             while here.next_if(|((next, _), _)| next == pool).is_some() {}
@@ -446,13 +454,17 @@ impl Pools {
     }
 
     fn overlapping(&self, subnet: Cidr) -> Option<Cidr> {
-        let mut pools = self.allocators.keys().copied();
-        pools.find(|pool| pool.overlaps(subnet))
+        self.allocators
+            .keys()
+            .copied()
+            .find(|pool| pool.overlaps(subnet))
     }
 
     fn pool_with(&self, addr: Addr) -> Option<Cidr> {
-        let mut pools = self.allocators.keys().copied();
-        pools.find(|pool| pool.contains(addr))
+        self.allocators
+            .keys()
+            .copied()
+            .find(|pool| pool.contains(addr))
     }
 
     /// Opens the barrier of a neighbour if it waits for no pool any more.

@@ -113,8 +113,11 @@ impl Quarantines {
     /// The peer that an address in quarantine is kept for, if that is not this one.
     pub(crate) fn kept_for_other(&self, addr: Addr, peer: PeerName) -> Option<PeerName> {
         let list = self.lists.iter().rfind(|list| list.addrs.contains(&addr))?;
-        let others = list.peers.iter().next().copied();
-        others.filter(|_| !list.peers.contains(&peer))
+        list.peers
+            .iter()
+            .next()
+            .copied()
+            .filter(|_| !list.peers.contains(&peer))
     }
 
     fn refresh(&mut self) {

@@ -94,8 +94,10 @@ impl FromStr for RingId {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (kind, bits) = text.split_once(':').unwrap_or_default();
-        let kind = RingKind::ALL.into_iter().find(|k| k.label() == kind);
-        let kind = kind.ok_or_else(|| ParseDigestError(text.to_owned()))?;
+        let kind = RingKind::ALL
+            .into_iter()
+            .find(|k| k.label() == kind)
+            .ok_or_else(|| ParseDigestError(text.to_owned()))?;
         let Digest(bits) = bits.parse()?;
         Ok(Self { kind, bits })
     }
@@ -210,8 +212,9 @@ impl Ring {
         let removed = parts.removed.into_iter().collect();
         let electorate = Electorate::from_parts(parts.decisions, electors, removed)
             .ok_or(RingError::Electors)?;
-        let epochs = parts.epochs.iter();
-        let epochs: Vec<_> = epochs
+        let epochs: Vec<_> = parts
+            .epochs
+            .iter()
             .map(|(first, last, decision)| (Span::between(*first, *last), *decision))
             .collect();
         let epochs = TakeoverEpochs::from_parts(&epochs).ok_or(RingError::Electors)?;
@@ -306,8 +309,12 @@ impl Ring {
 
     /// All ranges in order.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = (Span, Entry)> {
-        let ends = self.entries.keys().skip(1).map(|token| token.to_bits());
-        let ends = ends.chain([Span::of(self.pool).end]);
+        let ends = self
+            .entries
+            .keys()
+            .skip(1)
+            .map(|token| token.to_bits())
+            .chain([Span::of(self.pool).end]);
         self.entries.iter().zip(ends).map(|((token, entry), end)| {
             let start = token.to_bits();
             (Span { start, end }, *entry)

@@ -106,14 +106,13 @@ impl SpaceRequests {
         &mut self,
         now: Instant,
     ) -> impl Iterator<Item = (Shortage, &mut SpaceRequest)> {
-        let due = self
-            .by_shortage
+        self.by_shortage
             .iter_mut()
-            .filter(move |(_, a)| a.again <= now);
-        due.map(move |(shortage, request)| {
-            request.again = now + RETRY;
-            (*shortage, request)
-        })
+            .filter(move |(_, a)| a.again <= now)
+            .map(move |(shortage, request)| {
+                request.again = now + RETRY;
+                (*shortage, request)
+            })
     }
 
     /// A peer has no space in a subnet: another one is asked at once.

@@ -155,8 +155,9 @@ impl Sync {
     /// Opens the barriers that only waited for our addresses to settle; returns their neighbours.
     pub(crate) fn open(&mut self) -> Vec<PeerName> {
         let merged = |barrier: &Barrier| *barrier == Barrier::Merged;
-        let waiting = self.neighbours.iter_mut().filter(|(_, b)| merged(b));
-        waiting
+        self.neighbours
+            .iter_mut()
+            .filter(|(_, b)| merged(b))
             .map(|(peer, barrier)| {
                 *barrier = Barrier::Open;
                 *peer

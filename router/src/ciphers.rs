@@ -43,22 +43,27 @@ pub(crate) fn agree(ours: &[Suite], theirs: &[Suite]) -> Option<Suite> {
         let (ours, theirs) = (rank(ours, suite)?, rank(theirs, suite)?);
         Some((ours.max(theirs), ours + theirs, suite))
     });
-    let best = ranked.min_by_key(|(worst, sum, _)| (*worst, *sum));
-    best.map(|(_, _, suite)| suite)
+    ranked
+        .min_by_key(|(worst, sum, _)| (*worst, *sum))
+        .map(|(_, _, suite)| suite)
 }
 
 /// The ciphers of a peer that lists none.
 pub(crate) fn of_silent(aes_in_hardware: bool) -> &'static [Suite] {
-    match aes_in_hardware {
-        true => &[Suite::Aes256Gcm, Suite::ChaCha20Poly1305],
-        false => &[Suite::ChaCha20Poly1305],
+    if aes_in_hardware {
+        &[Suite::Aes256Gcm, Suite::ChaCha20Poly1305]
+    } else {
+        &[Suite::ChaCha20Poly1305]
     }
 }
 
 /// The handshake list: one byte per cipher, and a marker that we reassemble fragmented packets.
 pub(crate) fn emit(suites: &[Suite]) -> Vec<u8> {
-    let codes = suites.iter().map(|suite| suite.code());
-    codes.chain([JOINS]).collect()
+    suites
+        .iter()
+        .map(|suite| suite.code())
+        .chain([JOINS])
+        .collect()
 }
 
 /// Whether such a list says that its sender reassembles fragmented packets.
@@ -68,8 +73,11 @@ pub(crate) fn joins(codes: &[u8]) -> bool {
 
 /// Those of such a list that this release knows.
 pub(crate) fn parse(codes: &[u8]) -> Vec<Suite> {
-    let known = codes.iter().filter_map(|code| Suite::from_code(*code));
-    known.take(Suite::ALL.len()).collect()
+    codes
+        .iter()
+        .filter_map(|code| Suite::from_code(*code))
+        .take(Suite::ALL.len())
+        .collect()
 }
 
 /// In the list of ciphers, where releases skip what they do not know. 0xff is reserved.

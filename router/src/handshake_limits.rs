@@ -108,8 +108,10 @@ impl HandshakeLimits {
 
     /// The address with most unfinished connections, and how many those are.
     fn busiest(&self) -> Option<(IpAddr, usize)> {
-        let busiest = self.visitors.iter().max_by_key(|(_, v)| v.unfinished);
-        busiest.map(|(ip, v)| (*ip, v.unfinished))
+        self.visitors
+            .iter()
+            .max_by_key(|(_, v)| v.unfinished)
+            .map(|(ip, v)| (*ip, v.unfinished))
     }
 
     /// A connection from there led to a peer.
@@ -167,8 +169,9 @@ impl HandshakeLimits {
     fn make_room(&mut self) {
         let idle = self.visitors.iter().filter(|(_, v)| v.unfinished == 0);
         // Strangers go before peers.
-        let oldest = idle.min_by_key(|(_, v)| (v.peer, v.last));
-        let oldest = oldest.map(|(ip, _)| *ip);
+        let oldest = idle
+            .min_by_key(|(_, v)| (v.peer, v.last))
+            .map(|(ip, _)| *ip);
         if let Some(oldest) = oldest {
             self.visitors.remove(&oldest);
         }

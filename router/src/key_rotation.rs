@@ -95,8 +95,10 @@ impl Keys {
 
     /// Whether we receive by this number.
     pub(crate) fn holds(&self, receiver: ReceiverIndex) -> bool {
-        let mut all = self.receiving.iter().chain(&self.retiring);
-        all.any(|(held, _)| *held == receiver)
+        self.receiving
+            .iter()
+            .chain(&self.retiring)
+            .any(|(held, _)| *held == receiver)
     }
 
     pub(crate) fn can_send(&self) -> bool {

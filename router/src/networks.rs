@@ -100,8 +100,9 @@ impl Networks {
 
     /// The networks a peer uses beside the default one.
     pub fn of(&self, peer: PeerName) -> impl Iterator<Item = &NetworkKey> {
-        let used = self.users.iter();
-        used.filter_map(move |(key, users)| users.contains(&peer).then_some(key))
+        self.users
+            .iter()
+            .filter_map(move |(key, users)| users.contains(&peer).then_some(key))
     }
 
     /// Who uses a network.

@@ -258,16 +258,20 @@ async fn waits(caller: &mut Caller, id: Option<&ContainerId>) {
     let Ok(report) = caller.client.status().await else {
         return;
     };
-    let waits = report.all_pools().flat_map(|ipam| &ipam.pending);
-    let waits = waits.filter(|pending| Some(&pending.container) == id);
-    let mut waits: Vec<String> = waits.map(|pending| pending.waits_for.clone()).collect();
+    let mut waits: Vec<String> = report
+        .all_pools()
+        .flat_map(|ipam| &ipam.pending)
+        .filter(|pending| Some(&pending.container) == id)
+        .map(|pending| pending.waits_for.clone())
+        .collect();
     if waits.is_empty() {
         let disk = report.warnings.iter();
         waits.extend(disk.filter(|w| w.starts_with("the state cannot")).cloned());
     }
-    let why = match waits.is_empty() {
-        true => "`weft status ipam` says for what".to_owned(),
-        false => waits.join("; "),
+    let why = if waits.is_empty() {
+        "`weft status ipam` says for what".to_owned()
+    } else {
+        waits.join("; ")
     };
     caller.output.note(&format!(
         "still waiting for an address: {why} (Ctrl-C gives up)"

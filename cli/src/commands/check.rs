@@ -122,10 +122,13 @@ impl Outcome {
         let silent = survey.silent.iter().map(|h| (h.name, &h.nickname));
         let known = survey.hosts.iter().map(|h| (h.name, &h.nickname));
         let name = flag_parsers::peer_name(host).ok();
-        let meant = known.chain(silent).filter(|(peer, nickname)| {
-            Some(*peer) == name || nickname.to_lowercase() == host.to_lowercase()
-        });
-        let mut meant: Vec<String> = meant.map(|(_, nickname)| nickname.clone()).collect();
+        let mut meant: Vec<String> = known
+            .chain(silent)
+            .filter(|(peer, nickname)| {
+                Some(*peer) == name || nickname.to_lowercase() == host.to_lowercase()
+            })
+            .map(|(_, nickname)| nickname.clone())
+            .collect();
         let is_known = !meant.is_empty();
         // Findings name hosts that never answered as well.
         meant.push(host.to_owned());
@@ -223,8 +226,10 @@ fn turned_away(hosts: &[Host]) -> impl Iterator<Item = Finding> {
 
 /// Each pair of hosts once.
 fn pairs(hosts: &[Host]) -> impl Iterator<Item = (&Host, &Host)> {
-    let with_rest = hosts.iter().enumerate();
-    with_rest.flat_map(|(at, one)| hosts.iter().skip(at + 1).map(move |other| (one, other)))
+    hosts
+        .iter()
+        .enumerate()
+        .flat_map(|(at, one)| hosts.iter().skip(at + 1).map(move |other| (one, other)))
 }
 
 /// The connections that one host has, or wants, with another.
@@ -252,8 +257,9 @@ fn problem_between(a: &Host, b: &Host) -> Option<String> {
     if !is_up(a, b) {
         let all = links(a, b).chain(links(b, a));
         // The connection that got furthest is the most informative.
-        let said = all.filter(|c| !c.info.is_empty() && !is_meant(&c.info));
-        let said = said.min_by_key(|connection| connection.state)?;
+        let said = all
+            .filter(|c| !c.info.is_empty() && !is_meant(&c.info))
+            .min_by_key(|connection| connection.state)?;
         return Some(with_remedy(&said.info, b.port));
     }
     let up = [established(a, b), established(b, a)];
@@ -291,19 +297,23 @@ fn is_meant(info: &str) -> bool {
 
 /// A host's unconnected targets that lead to no known peer.
 fn lost_targets(host: &Host) -> impl Iterator<Item = Finding> {
-    let lost = host.targets.iter().filter(|target| {
-        !target.connected && !target.ourselves && target.peer.is_none() && !target.info.is_empty()
-    });
-    lost.map(|target| Finding {
-        hosts: vec![host.nickname.clone(), target.target.clone()],
-        problem: target.info.clone(),
-    })
+    host.targets
+        .iter()
+        .filter(|target| {
+            !target.connected
+                && !target.ourselves
+                && target.peer.is_none()
+                && !target.info.is_empty()
+        })
+        .map(|target| Finding {
+            hosts: vec![host.nickname.clone(), target.target.clone()],
+            problem: target.info.clone(),
+        })
 }
 
 fn mtus(hosts: &[Host]) -> Option<Finding> {
     let usual = most(hosts.iter().map(|host| host.mtu))?;
-    let others = hosts.iter().filter(|host| host.mtu != usual);
-    let others: Vec<&Host> = others.collect();
+    let others: Vec<&Host> = hosts.iter().filter(|host| host.mtu != usual).collect();
     let mtu = others.first()?.mtu;
     Some(Finding {
         hosts: others.iter().map(|host| host.nickname.clone()).collect(),
@@ -333,8 +343,11 @@ fn clocks(hosts: &[Host]) -> impl Iterator<Item = Finding> {
 
 fn names(hosts: &[Host]) -> Option<Finding> {
     let usual = most(hosts.iter().map(|host| host.names.as_str()))?;
-    let others = hosts.iter().filter(|host| host.names != usual);
-    let others: Vec<String> = others.map(|host| host.nickname.clone()).collect();
+    let others: Vec<String> = hosts
+        .iter()
+        .filter(|host| host.names != usual)
+        .map(|host| host.nickname.clone())
+        .collect();
     (!others.is_empty()).then(|| Finding {
         hosts: others,
         problem: "other names are known there than on the other hosts: compare `weft status dns`"
@@ -348,8 +361,10 @@ fn most<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
     for value in values {
         *counts.entry(value).or_default() += 1;
     }
-    let most = counts.into_iter().max_by_key(|(_, count)| *count);
-    most.map(|(value, _)| value)
+    counts
+        .into_iter()
+        .max_by_key(|(_, count)| *count)
+        .map(|(value, _)| value)
 }
 
 fn waiting(host: &Host) -> impl Iterator<Item = Finding> {
@@ -374,11 +389,12 @@ fn warnings(hosts: &[Host]) -> Vec<Finding> {
             said.entry(warning).or_default().insert(&host.nickname);
         }
     }
-    let findings = said.into_iter().map(|(warning, hosts)| Finding {
-        hosts: hosts.into_iter().map(str::to_owned).collect(),
-        problem: warning.to_owned(),
-    });
-    findings.collect()
+    said.into_iter()
+        .map(|(warning, hosts)| Finding {
+            hosts: hosts.into_iter().map(str::to_owned).collect(),
+            problem: warning.to_owned(),
+        })
+        .collect()
 }
 
 /// The tolerated clock skew: slow responses can look like this much skew.

@@ -146,9 +146,10 @@ impl DnsOptions {
     /// The options for containers on a network.
     pub(crate) fn of(network: Network) -> Self {
         // Scripts for Weave Net expect a single domain.
-        match weave_name::is_called() {
-            true => Self::with(network, |_| Vec::new()),
-            false => Self::with(network, domains_of_host),
+        if weave_name::is_called() {
+            Self::with(network, |_| Vec::new())
+        } else {
+            Self::with(network, domains_of_host)
         }
     }
 

@@ -67,9 +67,11 @@ pub(super) async fn config(caller: &mut Caller) -> Done {
 }
 
 pub(super) async fn docker_bridge_ip(caller: &mut Caller) -> Done {
-    let bridges = inspect(&NetNs::current()?, DOCKER_BRIDGE).await;
-    let bridges = bridges.unwrap_or_default().into_iter();
-    let bridges = bridges.filter(|view| view.name == DOCKER_BRIDGE);
+    let bridges = inspect(&NetNs::current()?, DOCKER_BRIDGE)
+        .await
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|view| view.name == DOCKER_BRIDGE);
     let mut addresses = bridges.flat_map(|view| view.addresses);
     let (ip, _) = addresses
         .find(|(addr, _)| addr.is_ipv4())
@@ -101,13 +103,14 @@ pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
     };
     if let Err(error) = listens(&proxy, timeout).await {
         let proxy = proxy.display();
-        bail!(match error.kind() == ErrorKind::PermissionDenied {
-            true => format!(
+        bail!(if error.kind() == ErrorKind::PermissionDenied {
+            format!(
                 "no permission to open {proxy}: run this as root, or as a member of the group that may use Docker's own socket"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "no proxy listens on {proxy}: start the router with `weft launch`, and Docker if it is not running"
-            ),
+            )
         });
     }
     let mut env = led_to(&proxy, current.as_deref(), before);
@@ -174,9 +177,10 @@ fn restored(proxy: &Path, current: Option<&str>, before: Option<String>) -> anyh
 pub(crate) fn way_back(router: &Path) -> Option<String> {
     let ours = format!("unix://{}", socket_beside(router).display());
     (std::env::var(HOST).ok()? == ours).then(|| {
-        let weft = match router == Path::new(routes::DEFAULT_SOCKET) {
-            true => "weft".to_owned(),
-            false => format!("weft --socket {}", quoted(&router.to_string_lossy())),
+        let weft = if router == Path::new(routes::DEFAULT_SOCKET) {
+            "weft".to_owned()
+        } else {
+            format!("weft --socket {}", quoted(&router.to_string_lossy()))
         };
         format!("this shell looks for Docker at weft's proxy, which has ended: `eval $({weft} env --restore)`")
     })
@@ -245,8 +249,7 @@ mod tests {
     #[test]
     fn a_shell_gets_back_what_it_had() {
         let back = |current, before: Option<&str>| {
-            let env = restored(Path::new(PROXY), current, before.map(str::to_owned));
-            env.map(|env| env.shell)
+            restored(Path::new(PROXY), current, before.map(str::to_owned)).map(|env| env.shell)
         };
         assert_eq!(
             back(Some(OURS), None).unwrap(),

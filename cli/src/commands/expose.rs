@@ -53,9 +53,10 @@ pub struct HideArgs {
 
 pub(super) async fn run(caller: &mut Caller, args: ExposeArgs) -> Done {
     let name = args.name.as_deref();
-    let masquerade = match args.without_masquerade {
-        true => Masquerade::Nobody,
-        false => Masquerade::Everybody,
+    let masquerade = if args.without_masquerade {
+        Masquerade::Nobody
+    } else {
+        Masquerade::Everybody
     };
     make_ranges(&caller.client, &args.addresses).await?;
     let client = caller.client.clone();

@@ -109,10 +109,14 @@ pub(super) async fn run(caller: &mut Caller, what: GatewayCommand) -> Done {
         }
         GatewayCommand::Show { name } => {
             let all = caller.client.gateways().await?.gateways;
-            let found = all.into_iter().find(|info| info.gateway.name == name);
-            let found = found.with_context(|| {
-                format!("there is no gateway {name}: `weft gateway list` lists the existing ones")
-            })?;
+            let found = all
+                .into_iter()
+                .find(|info| info.gateway.name == name)
+                .with_context(|| {
+                    format!(
+                        "there is no gateway {name}: `weft gateway list` lists the existing ones"
+                    )
+                })?;
             Ok(caller.output.json(&found)?)
         }
         GatewayCommand::Remove { names } => {
@@ -128,9 +132,10 @@ pub(super) async fn run(caller: &mut Caller, what: GatewayCommand) -> Done {
 fn gateway(mut args: AddGatewayArgs) -> anyhow::Result<Gateway> {
     if args.to.is_empty() {
         let given = args.address.or(args.inner.map(Cidr::addr));
-        let everywhere: IpAddr = match given.is_some_and(|addr| addr.is_ipv6()) {
-            true => Ipv6Addr::UNSPECIFIED.into(),
-            false => Ipv4Addr::UNSPECIFIED.into(),
+        let everywhere: IpAddr = if given.is_some_and(|addr| addr.is_ipv6()) {
+            Ipv6Addr::UNSPECIFIED.into()
+        } else {
+            Ipv4Addr::UNSPECIFIED.into()
         };
         args.to = vec![Cidr::of(everywhere, 0)];
     }
@@ -165,8 +170,9 @@ fn row(info: &GatewayInfo) -> Vec<String> {
     let under = gateway.address.map(|address| format!(" as {address}"));
     let carrier = match &info.carrier {
         Some(carrier) => {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH);
-            let now = now.map_or(0, |now| now.as_secs());
+            let now = SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |now| now.as_secs());
             let since = span(now.saturating_sub(carrier.since));
             format!("carried by {} for {since}", carrier.nickname)
         }

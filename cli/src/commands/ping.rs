@@ -186,15 +186,17 @@ pub(crate) fn addresses_for(
         return addresses(report, target);
     };
     let domain = dns.domain.trim_end_matches('.');
-    let claims = dns.entries.iter();
-    let claims: BTreeSet<Claim> = claims
-        .filter_map(|entry| Claim::parse(&entry.name, domain))
-        .collect();
-    let own = dns
+    let claims: BTreeSet<Claim> = dns
         .entries
         .iter()
-        .filter(|entry| client.contains(&entry.address));
-    let own: Vec<&str> = own.map(|entry| entry.name.trim_end_matches('.')).collect();
+        .filter_map(|entry| Claim::parse(&entry.name, domain))
+        .collect();
+    let own: Vec<&str> = dns
+        .entries
+        .iter()
+        .filter(|entry| client.contains(&entry.address))
+        .map(|entry| entry.name.trim_end_matches('.'))
+        .collect();
     let is_own = |claim: &&Claim| own.contains(&claim.qualified(domain).as_str());
     let name = target.trim_end_matches('.').to_lowercase();
     let name = name.strip_suffix(&format!(".{domain}")).unwrap_or(&name);
@@ -235,18 +237,15 @@ pub(crate) async fn container(report: &Report, place: &Place) -> anyhow::Result<
         );
     };
     let poller = Poller::open(bridge, place).await.context(NO_BRIDGE)?;
-    let answer = poller.poll(0).await.context(NO_BRIDGE)?;
-    let answer = answer.with_context(|| {
-        format!(
-            "{address} does not answer, though frames get to {host}: has the container stopped, or is its interface down? See `weft ps` on {host}"
-        )
-    })?;
-    let full = poller.poll(usize::from(mtu) + ETHERNET_HEADER).await;
-    let full = full.context(NO_BRIDGE)?.with_context(|| {
-        format!(
-            "{address} answers, but frames of {mtu} bytes are lost on the way to {host}: a link between the hosts is narrower; launch all hosts with a smaller --mtu"
-        )
-    })?;
+    let answer =
+        poller.poll(0).await.context(NO_BRIDGE)?.with_context(|| {
+            format!("{address} does not answer, though frames get to {host}: has the container stopped, or is its interface down? See `weft ps` on {host}")
+        })?;
+    let full = poller
+        .poll(usize::from(mtu) + ETHERNET_HEADER)
+        .await
+        .context(NO_BRIDGE)?
+        .with_context(|| format!("{address} answers, but frames of {mtu} bytes are lost on the way to {host}: a link between the hosts is narrower; launch all hosts with a smaller --mtu"))?;
     Ok(Pong {
         address: Some(address),
         host,
@@ -268,20 +267,26 @@ fn way(report: &Report, peer: PeerName, host: &str, reach: Reach) -> anyhow::Res
         Reach::Unreachable => {
             let why = links(peer)
                 .map(|c| c.info.as_str())
-                .find(|info| !info.is_empty());
-            let why = why.unwrap_or("no route leads there; is weft running on it?");
+                .find(|info| !info.is_empty())
+                .unwrap_or("no route leads there; is weft running on it?");
             bail!("{host} is not reached: {why}");
         }
     };
-    let link = links(next_hop).find(|c| c.state == ConnectionState::Established);
-    let link = link.map(describe).unwrap_or_default();
+    let link = links(next_hop)
+        .find(|c| c.state == ConnectionState::Established)
+        .map(describe)
+        .unwrap_or_default();
     Ok(format!("{route}, {link}"))
 }
 
 /// A peer's nickname, or its name if it is not known.
 pub(crate) fn nickname(report: &Report, name: PeerName) -> String {
-    let peer = report.router.peers.iter().find(|peer| peer.name == name);
-    peer.map_or_else(|| name.to_string(), |peer| peer.nickname.clone())
+    report
+        .router
+        .peers
+        .iter()
+        .find(|peer| peer.name == name)
+        .map_or_else(|| name.to_string(), |peer| peer.nickname.clone())
 }
 
 fn describe(link: &Connection) -> String {

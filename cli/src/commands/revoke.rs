@@ -61,8 +61,9 @@ pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> Done {
         Some(Err(error)) if has_changed_nothing(&error) => return Err(error.into()),
         unknown => {
             caller.show(&json!({ "password": made }), |_| lines(&made))?;
-            let why = unknown.and_then(Result::err);
-            let why = why.map_or_else(|| anyhow!("interrupted"), anyhow::Error::from);
+            let why = unknown
+                .and_then(Result::err)
+                .map_or_else(|| anyhow!("interrupted"), anyhow::Error::from);
             return Err(why.context(
                 "the hosts may have the new password all the same, so keep it: `weft password list` shows whether theirs has changed",
             ));

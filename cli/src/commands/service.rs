@@ -85,8 +85,10 @@ fn row(info: &ServiceInfo) -> Vec<String> {
     let labels = service.labels.iter().map(|(k, v)| format!("{k}={v}"));
     // A container has one address of each family.
     let of_family = |is_ipv4| {
-        let backends = info.backends.iter();
-        backends.filter(|addr| addr.is_ipv4() == is_ipv4).count()
+        info.backends
+            .iter()
+            .filter(|addr| addr.is_ipv4() == is_ipv4)
+            .count()
     };
     let containers = count(of_family(true).max(of_family(false)), "container");
     vec![

@@ -35,11 +35,13 @@ pub(crate) async fn wait_until_stopped(client: &Client) -> anyhow::Result<()> {
             tokio::time::sleep(STOP_POLL).await;
         }
     };
-    let waited = tokio::time::timeout(STOP_TIMEOUT, gone).await;
-    waited.ok().with_context(|| {
-        let socket = client.socket().display();
-        format!("the router on {socket} still answers after {STOP_TIMEOUT:?}: look at its log")
-    })
+    tokio::time::timeout(STOP_TIMEOUT, gone)
+        .await
+        .ok()
+        .with_context(|| {
+            let socket = client.socket().display();
+            format!("the router on {socket} still answers after {STOP_TIMEOUT:?}: look at its log")
+        })
 }
 
 /// How long a router may take to stop: it notifies its peers and flushes its state.

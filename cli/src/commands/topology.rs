@@ -79,15 +79,19 @@ fn svg(router: &Router) -> String {
     let radius = (router.peers.len() as f64 * 3.0).max(200.0);
     let (middle_x, middle_y) = (radius + 130.0, radius + 20.0);
     let (width, height) = (middle_x * 2.0, middle_y * 2.0);
-    let places = router.peers.iter().enumerate().map(|(at, peer)| {
-        let angle = at as f64 / router.peers.len() as f64 * TAU;
-        let (x, y) = (
-            middle_x + angle.sin() * radius,
-            middle_y - angle.cos() * radius,
-        );
-        (peer.name, (x, y))
-    });
-    let places: BTreeMap<PeerName, (f64, f64)> = places.collect();
+    let places: BTreeMap<PeerName, (f64, f64)> = router
+        .peers
+        .iter()
+        .enumerate()
+        .map(|(at, peer)| {
+            let angle = at as f64 / router.peers.len() as f64 * TAU;
+            let (x, y) = (
+                middle_x + angle.sin() * radius,
+                middle_y - angle.cos() * radius,
+            );
+            (peer.name, (x, y))
+        })
+        .collect();
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" role=\"img\" aria-label=\"{} hosts\">\n{STYLE}",
         router.peers.len()
@@ -114,9 +118,10 @@ fn svg(router: &Router) -> String {
             Reach::Via(_) => " class=\"via\"",
             Reach::Unreachable => " class=\"gone\"",
         };
-        let (anchor, beside) = match *x >= middle_x - 1.0 {
-            true => ("start", 9.0),
-            false => ("end", -9.0),
+        let (anchor, beside) = if *x >= middle_x - 1.0 {
+            ("start", 9.0)
+        } else {
+            ("end", -9.0)
         };
         let _ = writeln!(
             text,

@@ -120,14 +120,15 @@ pub(crate) async fn trace(client: &Client, from: &str, to: &Destination) -> anyh
     let is_held = |addr: &IpAddr| report.holders().any(|holder| holder.cidr.addr() == *addr);
     let has: Vec<IpAddr> = all.map(|(addr, _)| *addr).filter(is_held).collect();
     let target = addresses_for(&report, &has, &to.target)?;
-    let pairs = has
+    let mut pairs = has
         .iter()
-        .flat_map(|own| target.iter().map(move |other| (*own, *other)));
-    let mut pairs = pairs.filter(|(own, other)| own.is_ipv4() == other.is_ipv4());
+        .flat_map(|own| target.iter().map(move |other| (*own, *other)))
+        .filter(|(own, other)| own.is_ipv4() == other.is_ipv4());
     let Some((own, other)) = pairs.next() else {
-        let found = match has.is_empty() {
-            true => format!("{from} is not on the network: `weft attach` puts it there"),
-            false => format!("{from} and {} have no address family in common", to.target),
+        let found = if has.is_empty() {
+            format!("{from} is not on the network: `weft attach` puts it there")
+        } else {
+            format!("{from} and {} have no address family in common", to.target)
         };
         trace.add(&us, false, found);
         return Ok(trace);
@@ -265,12 +266,12 @@ async fn namespace(report: &Report, from: &str) -> anyhow::Result<NetNs> {
         (None, Ok(target)) => Container::find(&target).await.ok(),
         (None, Err(_)) => None,
     };
-    let ns = found.and_then(|found| found.ns);
-    ns.ok_or_else(|| match addresses.is_empty() {
-        true => unknown(from),
-        false => anyhow!(
-            "{from} does not run on this host: trace from the host it is on (`weft ping {from}` says which)"
-        ),
+    found.and_then(|found| found.ns).ok_or_else(|| {
+        if addresses.is_empty() {
+            unknown(from)
+        } else {
+            anyhow!("{from} does not run on this host: trace from the host it is on (`weft ping {from}` says which)")
+        }
     })
 }
 

@@ -73,9 +73,10 @@ fn headline(report: &Report, paint: Paint) -> String {
     };
     let containers = output::count(containers.len(), "container");
     let line = format!("weft is up: {peers}, {containers}");
-    let line = match reached == known {
-        true => paint.good(&line),
-        false => paint.fair(&line),
+    let line = if reached == known {
+        paint.good(&line)
+    } else {
+        paint.fair(&line)
     };
     line + "\n"
 }
@@ -316,8 +317,11 @@ fn server(addr: &std::net::SocketAddr) -> String {
 fn counted_connections(connections: &[Connection]) -> String {
     let count = |state| connections.iter().filter(|c| c.state == state).count();
     let counts = ConnectionState::ALL.map(|state| (count(state), state));
-    let counts = counts.iter().filter(|(n, _)| *n > 0);
-    let counts: Vec<String> = counts.map(|(n, state)| format!("{n} {state}")).collect();
+    let counts: Vec<String> = counts
+        .iter()
+        .filter(|(n, _)| *n > 0)
+        .map(|(n, state)| format!("{n} {state}"))
+        .collect();
     if counts.is_empty() {
         return "0".to_owned();
     }
@@ -330,8 +334,11 @@ fn counted_peers(peers: &[Peer]) -> String {
     let established = links().filter(|link| link.established).count();
     let pending = links().count() - established;
     let counts = [(established, "established"), (pending, "pending")];
-    let counts = counts.iter().filter(|(n, _)| *n > 0);
-    let counts: Vec<String> = counts.map(|(n, word)| format!("{n} {word}")).collect();
+    let counts: Vec<String> = counts
+        .iter()
+        .filter(|(n, _)| *n > 0)
+        .map(|(n, word)| format!("{n} {word}"))
+        .collect();
     if counts.is_empty() {
         return peers.len().to_string();
     }

@@ -185,8 +185,11 @@ pub struct PartFlags {
 impl LaunchFlags {
     /// Notes on what happens instead of what the flags ask for.
     pub fn notes(&self) -> Vec<String> {
-        let open = self.proxy_flags.docker_host.iter();
-        let open = open.filter(|at| !at.starts_with("unix://") && !at.starts_with('/'));
+        let open = self
+            .proxy_flags
+            .docker_host
+            .iter()
+            .filter(|at| !at.starts_with("unix://") && !at.starts_with('/'));
         let notes = [
             (
                 open.count() > 0 && !self.proxy_flags.tlsverify,
@@ -217,8 +220,11 @@ impl LaunchFlags {
                 "--plugin-v2 is not used: `weft setup docker-plugin` makes the plugin that a swarm takes",
             ),
         ];
-        let asked = notes.into_iter().filter(|(asked, _)| *asked);
-        asked.map(|(_, note)| note.to_owned()).collect()
+        notes
+            .into_iter()
+            .filter(|(asked, _)| *asked)
+            .map(|(_, note)| note.to_owned())
+            .collect()
     }
 }
 
@@ -235,8 +241,9 @@ pub struct AttachFlags {
 
 fn host(text: &str) -> Result<(String, IpAddr), String> {
     let parts = text.split_once(':');
-    let found = parts.and_then(|(name, addr)| Some((name.to_owned(), addr.parse().ok()?)));
-    found.ok_or_else(|| format!("{text} is not NAME:IP"))
+    parts
+        .and_then(|(name, addr)| Some((name.to_owned(), addr.parse().ok()?)))
+        .ok_or_else(|| format!("{text} is not NAME:IP"))
 }
 
 /// Whether a switch was turned off, as in `--proxy=false`.

@@ -33,12 +33,18 @@ pub fn report(report: &Report) -> Value {
 }
 
 fn router(router: &Router, bridge: &str) -> Value {
-    let unicast = router.unicast_routes.iter();
-    let unicast = unicast.map(|route| json!({ "Dest": route.destination, "Via": route.via }));
-    let broadcast = router.flood_routes.iter();
-    let broadcast = broadcast.map(|route| json!({ "Source": route.origin, "Via": route.via }));
-    let macs = router.macs.iter();
-    let macs = macs.map(|at| json!({ "Mac": at.mac, "Name": at.peer, "NickName": at.nickname }));
+    let unicast = router
+        .unicast_routes
+        .iter()
+        .map(|route| json!({ "Dest": route.destination, "Via": route.via }));
+    let broadcast = router
+        .flood_routes
+        .iter()
+        .map(|route| json!({ "Source": route.origin, "Via": route.via }));
+    let macs = router
+        .macs
+        .iter()
+        .map(|at| json!({ "Mac": at.mac, "Name": at.peer, "NickName": at.nickname }));
     json!({
         "Protocol": "weave",
         "ProtocolMinVersion": 1,

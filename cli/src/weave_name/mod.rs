@@ -146,9 +146,12 @@ pub fn command(
     });
     let mut command = Command::new(program);
     command.args(ours).env(CALLED, "1");
-    let defaults = { DEFAULTS.into_iter() }.map(|(name, value)| (name, OsString::from(value)));
-    let named = VARIABLES.into_iter();
-    let named = named.filter_map(|(theirs, ours)| Some((ours, given(theirs)?)));
+    let defaults = DEFAULTS
+        .into_iter()
+        .map(|(name, value)| (name, OsString::from(value)));
+    let named = VARIABLES
+        .into_iter()
+        .filter_map(|(theirs, ours)| Some((ours, given(theirs)?)));
     // Weave Net's variables come after the defaults, and so override them.
     for (name, value) in defaults.chain(named) {
         if given(name).is_none() {
@@ -169,8 +172,11 @@ pub fn is_called() -> bool {
 
 /// A container as scripts know it.
 pub(crate) fn container(id: &str) -> String {
-    let holder = HOLDERS.iter().find(|(ours, _)| is_called() && id == *ours);
-    holder.map_or(id, |(_, theirs)| theirs).to_owned()
+    HOLDERS
+        .iter()
+        .find(|(ours, _)| is_called() && id == *ours)
+        .map_or(id, |(_, theirs)| theirs)
+        .to_owned()
 }
 
 /// Whether a host with this bridge also uses Weave Net's names, in Docker and in the metrics: either Weave Net scripts
@@ -186,24 +192,20 @@ pub fn call(command: &mut Command) {
 
 /// Translates a Weave Net holder name to weft's.
 pub fn holder(theirs: &str) -> &str {
-    let holder = HOLDERS.iter().find(|(_, known)| theirs == *known);
-    holder.map_or(theirs, |(ours, _)| ours)
+    HOLDERS
+        .iter()
+        .find(|(_, known)| theirs == *known)
+        .map_or(theirs, |(ours, _)| ours)
 }
 
 /// The name of the Docker network that is created automatically.
 pub fn docker_network(weave: bool) -> &'static str {
-    match weave {
-        true => NAME,
-        false => DOCKER_NETWORK,
-    }
+    if weave { NAME } else { DOCKER_NETWORK }
 }
 
 /// Additional names of the Docker plugin.
 pub fn drivers(weave: bool) -> &'static [&'static str] {
-    match weave {
-        true => &DRIVERS,
-        false => &[],
-    }
+    if weave { &DRIVERS } else { &[] }
 }
 
 #[cfg(test)]
@@ -252,12 +254,12 @@ mod tests {
         let open = format!("tcp://{}", docker.local_addr().unwrap());
         let follow = |line: &str, host: &str, tls: &str| {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            let port = follow_docker_host(&words, |name| match name {
+            follow_docker_host(&words, |name| match name {
                 "DOCKER_HOST" => Some(host.into()),
                 "DOCKER_TLS_VERIFY" => Some(tls.into()),
                 _ => None,
-            });
-            port.map(|port| port.words.concat())
+            })
+            .map(|port| port.words.concat())
         };
         assert_eq!(
             follow("launch", &open, "").unwrap(),

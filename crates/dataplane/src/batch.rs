@@ -326,7 +326,7 @@ pub(super) mod tests {
         }
         run_in(&NetNs::create().unwrap(), || {
             let runtime = tokio::runtime::Builder::new_current_thread();
-            let runtime = { runtime }.enable_all().build().unwrap();
+            let runtime = runtime.enable_all().build().unwrap();
             runtime.block_on(async {
                 let netlink = Netlink::new().unwrap();
                 netlink.add_veth("u0", "u1").await.unwrap();

@@ -51,9 +51,10 @@ pub(super) fn run(shared: &Shared, number: usize) {
     let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
     let mut this = Loop::new(shared);
     loop {
-        let read = match this.resegmenter.is_waiting() {
-            true => queue.recv_now(buffer.room()),
-            false => queue.recv(buffer.room()).map(Some),
+        let read = if this.resegmenter.is_waiting() {
+            queue.recv_now(buffer.room())
+        } else {
+            queue.recv(buffer.room()).map(Some)
         };
         let from = (Network::DEFAULT, &shared.tap);
         let is_short = matches!(read, Ok(Some(len)) if len < SHORT);
@@ -83,8 +84,11 @@ pub(super) fn run_further(shared: &Shared) {
     let mut failed: BTreeMap<Network, bool> = BTreeMap::new();
     loop {
         let networks = forwarding.load().taps.clone();
-        let there = networks.iter().filter(|(of, _)| !failed.contains_key(of));
-        let there: Vec<(Network, &Tap)> = there.map(|(of, tap)| (*of, &**tap)).collect();
+        let there: Vec<(Network, &Tap)> = networks
+            .iter()
+            .filter(|(of, _)| !failed.contains_key(of))
+            .map(|(of, tap)| (*of, &**tap))
+            .collect();
         let until = (!failed.is_empty()).then(|| Instant::now() + REATTACH_DELAY);
         match this.serve(&there, until, &mut buffer, &mut forwarding) {
             // Others may have come under the same name.
@@ -94,8 +98,10 @@ pub(super) fn run_further(shared: &Shared) {
                 failed.insert(network, is_gone(&error));
             }
             Ended::Over => failed.retain(|network, gone| {
-                let tap = networks.get(network).filter(|_| *gone);
-                tap.is_some_and(|tap| !this.attach_again((*network, tap)))
+                networks
+                    .get(network)
+                    .filter(|_| *gone)
+                    .is_some_and(|tap| !this.attach_again((*network, tap)))
             }),
         }
     }
@@ -112,9 +118,10 @@ fn lend(shared: &Shared, queue: usize) {
 
 /// Raises the priority of this thread, or restores it.
 fn hurry(first: bool) {
-    let done = match first {
-        true => priority::raise(),
-        false => priority::restore(),
+    let done = if first {
+        priority::raise()
+    } else {
+        priority::restore()
     };
     if let Err(error) = done {
         tracing::debug!(%error, "the capture thread runs at normal priority");

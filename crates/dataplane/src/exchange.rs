@@ -45,9 +45,10 @@ impl<'a> Exchange<'a> {
 
     /// Notes whether a receive returned one short datagram.
     pub(super) fn note_received(&mut self, is_single: bool) {
-        match is_single {
-            true => self.singles = self.singles.saturating_add(1),
-            false => self.end(),
+        if is_single {
+            self.singles = self.singles.saturating_add(1)
+        } else {
+            self.end()
         }
     }
 

@@ -34,8 +34,8 @@ impl Receiver {
         header: PieceHeader,
         datagrams: &'m mut [u8],
     ) -> Result<&'m [u8], DropReason> {
-        let sealed = pieces::join(datagrams, header.piece.size.into());
-        let sealed = sealed.ok_or(DropReason::MalformedPacket)?;
+        let sealed =
+            pieces::join(datagrams, header.piece.size.into()).ok_or(DropReason::MalformedPacket)?;
         let message = self.session.open_sealed(header.packet(), sealed)?;
         self.activity.note_received();
         Ok(message)
@@ -64,8 +64,9 @@ pub(super) enum Piece {
 impl Piece {
     /// What a datagram is; `None` if it is no piece.
     pub(super) fn parse(datagram: &[u8]) -> Option<Self> {
-        let data = PieceHeader::parse(datagram).map(Self::Data);
-        data.or_else(|| ParityHeader::parse(datagram).map(Self::Parity))
+        PieceHeader::parse(datagram)
+            .map(Self::Data)
+            .or_else(|| ParityHeader::parse(datagram).map(Self::Parity))
     }
 
     /// The header of one of the packet's pieces.
@@ -126,8 +127,9 @@ impl Incoming {
         let whole = match piece {
             Piece::Data(header) => {
                 self.receiver.session.check(header.packet())?;
-                let whole = packets.push(header.piece, bytes, now);
-                whole.map_err(|_| DropReason::MalformedPacket)?
+                packets
+                    .push(header.piece, bytes, now)
+                    .map_err(|_| DropReason::MalformedPacket)?
             }
             // Most come after their packet was complete, which is no replay.
             Piece::Parity(ParityHeader { first, last_len }) => {
@@ -139,8 +141,10 @@ impl Incoming {
             return Ok(None);
         };
         self.reports.note_packet();
-        let opened = self.receiver.open(piece.header(), datagrams);
-        opened.map(Some).inspect_err(|_| self.forged += 1)
+        self.receiver
+            .open(piece.header(), datagrams)
+            .map(Some)
+            .inspect_err(|_| self.forged += 1)
     }
 
     /// Takes an opened fragment; returns its message once it is whole.
@@ -153,8 +157,9 @@ impl Incoming {
         let messages = self
             .messages
             .get_or_insert_with(|| Reassembly::new(now).into());
-        let whole = messages.push(header, fragment, now);
-        whole.map_err(|_| DropReason::MalformedPacket)
+        messages
+            .push(header, fragment, now)
+            .map_err(|_| DropReason::MalformedPacket)
     }
 
     /// Discards incomplete packets and messages that have timed out.

@@ -91,9 +91,10 @@ impl<'a> Injector<'a> {
         let tap = self.shared.tap_of(network, forwarding);
         let is_written = tap.is_some_and(|tap| self.write_joined(tap, packet));
         for part in packet.parts() {
-            match is_written {
-                true => self.count(*part),
-                false => self.inject(network, *part, forwarding),
+            if is_written {
+                self.count(*part)
+            } else {
+                self.inject(network, *part, forwarding)
             }
         }
     }
@@ -191,8 +192,11 @@ pub(super) mod tests {
         while let Some(len) = far.queue().recv_now(&mut buffer).unwrap() {
             let frame = &buffer[HEADER_LEN..len];
             if frame.starts_with(&MAC) {
-                let numbers = frame[HEADERS..].iter().step_by(PAYLOAD.into());
-                let numbers: String = numbers.map(u8::to_string).collect();
+                let numbers: String = frame[HEADERS..]
+                    .iter()
+                    .step_by(PAYLOAD.into())
+                    .map(u8::to_string)
+                    .collect();
                 packets.push(format!("{}:{numbers}", frame[14 + 20 + 1]));
             }
         }

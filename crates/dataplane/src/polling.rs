@@ -71,9 +71,10 @@ impl Polling {
         self.note_traffic(forwarded, begin);
         if self.polls(begin) {
             // The receiver of the last frame may be waiting for this processor. In bulk traffic more is usually there.
-            let mut now = match self.bulk {
-                true => begin,
-                false => self.yield_now(begin),
+            let mut now = if self.bulk {
+                begin
+            } else {
+                self.yield_now(begin)
             };
             let end = now + WINDOW;
             while now < end {

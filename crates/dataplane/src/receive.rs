@@ -60,16 +60,18 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket, number: usize) {
     loop {
         let waits = !this.delivery.is_waiting();
         let mut receive = |block| {
-            match block {
-                true => exchange.end(),
-                false => exchange.poll(&mut forwarding),
+            if block {
+                exchange.end()
+            } else {
+                exchange.poll(&mut forwarding)
             }
             inbox.receive(socket, block)?;
             Ok(inbox.trains().len() > 0)
         };
-        let received = match waits {
-            true => polling.wait(|| shared.counters.bytes(), receive),
-            false => receive(false),
+        let received = if waits {
+            polling.wait(|| shared.counters.bytes(), receive)
+        } else {
+            receive(false)
         };
         let receivers = receivers.load();
         // The read timed out, the socket is empty, or we got an ICMP error for something we sent. The socket remains

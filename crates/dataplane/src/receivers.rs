@@ -62,8 +62,9 @@ impl Table {
 
     /// The sessions that no other thread is using.
     pub(super) fn idle(&self) -> impl Iterator<Item = MutexGuard<'_, Incoming>> {
-        let sessions = self.0.values();
-        sessions.filter_map(|(_, incoming)| incoming.try_lock().ok())
+        self.0
+            .values()
+            .filter_map(|(_, incoming)| incoming.try_lock().ok())
     }
 }
 

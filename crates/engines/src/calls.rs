@@ -56,14 +56,19 @@ pub(crate) fn unless_refused(done: Result<(), CallError>) -> Result<(), CallErro
 
 /// The router's hint in parentheses, to follow an error's text; empty if there is none.
 pub(crate) fn hint(error: &CallError) -> String {
-    let hint = error.hint().map(|hint| format!(" ({hint})"));
-    hint.unwrap_or_default()
+    error
+        .hint()
+        .map(|hint| format!(" ({hint})"))
+        .unwrap_or_default()
 }
 
 /// All names registered on this host. Containers of other hosts may have the same ids.
 pub(crate) fn own_names(report: &Report) -> impl Iterator<Item = &Name> {
-    let all = report.dns.iter().flat_map(|dns| &dns.entries);
-    all.filter(|name| name.origin == report.router.name)
+    report
+        .dns
+        .iter()
+        .flat_map(|dns| &dns.entries)
+        .filter(|name| name.origin == report.router.name)
 }
 
 /// The addresses that each container holds.

@@ -67,11 +67,10 @@ impl Bench {
         let args = [&["--exact", name], samples.as_slice()].concat();
         let output = self.run(&["--config", COUNTING], &args)?;
         let said = String::from_utf8_lossy(&output.stderr);
-        let count = said
-            .lines()
-            .find_map(|line| line.split_once(" Collected : "));
-        let count = count.and_then(|(_, count)| count.trim().parse().ok());
-        count.ok_or_else(|| format!("valgrind has not counted {name}:\n{said}"))
+        said.lines()
+            .find_map(|line| line.split_once(" Collected : "))
+            .and_then(|(_, count)| count.trim().parse().ok())
+            .ok_or_else(|| format!("valgrind has not counted {name}:\n{said}"))
     }
 
     fn run(&self, cargo: &[&str], args: &[&str]) -> Result<Output, String> {

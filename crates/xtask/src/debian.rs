@@ -28,10 +28,9 @@ pub(crate) fn mirror() -> Result<String, String> {
         .into_iter()
         .flatten();
     files.extend(more.flatten().map(|entry| entry.path()));
-    let texts = files
+    files
         .iter()
-        .filter_map(|file| fs::read_to_string(file).ok());
-    texts
+        .filter_map(|file| fs::read_to_string(file).ok())
         .flat_map(|text| addresses(&text))
         .find(|address| address.trim_end_matches('/').ends_with("/debian"))
         .ok_or_else(|| {
@@ -42,11 +41,9 @@ pub(crate) fn mirror() -> Result<String, String> {
 
 /// The addresses in a list of package sources, of the old format or the new one.
 fn addresses(text: &str) -> Vec<String> {
-    let words = text
-        .lines()
+    text.lines()
         .filter(|line| !line.trim_start().starts_with('#'))
-        .flat_map(str::split_whitespace);
-    words
+        .flat_map(str::split_whitespace)
         .filter(|word| word.contains("://"))
         .map(str::to_owned)
         .collect()
@@ -101,8 +98,10 @@ fn fetch(suite: &str, get: &[&str], root: &Path) -> Result<(), String> {
     };
     finish(&mut apt(&["update"]))?;
     finish(&mut apt(get))?;
-    let archives = fs::read_dir(state.join("packages")).map_err(|e| e.to_string())?;
-    let archives = archives.flatten().map(|entry| entry.path());
+    let archives = fs::read_dir(state.join("packages"))
+        .map_err(|e| e.to_string())?
+        .flatten()
+        .map(|entry| entry.path());
     for archive in archives.filter(|path| path.extension().is_some_and(|end| end == "deb")) {
         let mut unpack = Command::new("dpkg-deb");
         finish(unpack.arg("-x").arg(archive).arg(root))?;

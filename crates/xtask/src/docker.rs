@@ -35,12 +35,13 @@ fn docker_release(release: &str) -> Result<PathBuf, String> {
     }
     let said = debian::finish(Command::new(root.join("usr/sbin/dockerd")).arg("--version"))?;
     let is = format!("Docker version {release}.");
-    match said.contains(&is) {
-        true => Ok(root),
-        false => Err(format!(
+    if said.contains(&is) {
+        Ok(root)
+    } else {
+        Err(format!(
             "Debian's {suite} has another release now: {}",
             said.trim()
-        )),
+        ))
     }
 }
 

@@ -6,6 +6,6 @@ pub(crate) fn received(report: &str) -> Result<f64, String> {
     let line = report.lines().find(|line| line.ends_with("receiver"));
     let words: Vec<&str> = line.unwrap_or_default().split_whitespace().collect();
     let at = words.iter().position(|word| *word == "Mbits/sec");
-    let rate = at.and_then(|at| words.get(at.checked_sub(1)?)?.parse().ok());
-    rate.ok_or_else(|| format!("iperf3 says no rate:\n{report}"))
+    at.and_then(|at| words.get(at.checked_sub(1)?)?.parse().ok())
+        .ok_or_else(|| format!("iperf3 says no rate:\n{report}"))
 }

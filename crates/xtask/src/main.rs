@@ -173,9 +173,10 @@ fn scale(sizes: &str) -> Result<(), String> {
         real.len(),
         made.iter().sum::<u64>()
     );
-    match failed == 0 && made.iter().all(|made| *made > 0) {
-        true => Ok(()),
-        false => Err("see the lines that say `broken`".into()),
+    if failed == 0 && made.iter().all(|made| *made > 0) {
+        Ok(())
+    } else {
+        Err("see the lines that say `broken`".into())
     }
 }
 
@@ -314,10 +315,11 @@ fn is_of_package(name: &str) -> bool {
 
 /// A command as it would be typed.
 fn words(command: &Command) -> String {
-    let words = [command.get_program()]
+    let words: Vec<_> = [command.get_program()]
         .into_iter()
-        .chain(command.get_args());
-    let words: Vec<_> = words.map(|word| word.to_string_lossy()).collect();
+        .chain(command.get_args())
+        .map(|word| word.to_string_lossy())
+        .collect();
     words.join(" ")
 }
 

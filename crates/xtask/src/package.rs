@@ -59,8 +59,10 @@ pub(crate) fn rpm() -> Result<(), String> {
 /// The platform that is built for here. For one that is named, build scripts are built without `RUSTFLAGS`.
 pub(crate) fn host() -> Result<String, String> {
     let about = finish(Command::new("rustc").arg("-vV"))?;
-    let host = about.lines().find_map(|line| line.strip_prefix("host: "));
-    host.map(str::to_owned)
+    about
+        .lines()
+        .find_map(|line| line.strip_prefix("host: "))
+        .map(str::to_owned)
         .ok_or_else(|| "rustc does not say for which platform it builds".to_owned())
 }
 

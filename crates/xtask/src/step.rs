@@ -90,9 +90,11 @@ impl Step {
             child.wait()
         })?;
         let words: Vec<&str> = last.split_whitespace().collect();
-        let count = words.windows(2).find(|pair| matches!(pair, [_, "checks,"]));
-        let count = count.and_then(|pair| pair.first()?.parse().ok());
-        count.ok_or_else(|| format!("{} does not say what it checked", self.name))
+        words
+            .windows(2)
+            .find(|pair| matches!(pair, [_, "checks,"]))
+            .and_then(|pair| pair.first()?.parse().ok())
+            .ok_or_else(|| format!("{} does not say what it checked", self.name))
     }
 
     fn run_with(

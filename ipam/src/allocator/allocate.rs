@@ -161,8 +161,7 @@ impl Allocator {
 
     /// A container's address in a subnet, unless it lost it.
     fn held_in(&self, container: &ContainerId, subnet: Cidr) -> Option<(Addr, Holding)> {
-        let mut held = self.space.of(container);
-        held.find(|(addr, holding)| {
+        self.space.of(container).find(|(addr, holding)| {
             let lost = matches!(holding.hold, Hold::Conflict(_));
             Span::hosts(subnet).contains(*addr) && !lost
         })

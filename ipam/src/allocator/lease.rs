@@ -231,10 +231,11 @@ impl Allocator {
         let hash = addrs
             .iter()
             .fold(Fnv::new(), |hash, addr| hash.write_addr(*addr));
-        match addrs.is_empty() {
-            true => 0,
+        if addrs.is_empty() {
+            0
+        } else {
             // The upper half is mixed better.
-            false => ((hash.finish() >> 64) as u64).max(1),
+            ((hash.finish() >> 64) as u64).max(1)
         }
     }
 
@@ -297,8 +298,9 @@ impl Allocator {
 
     /// When [`Self::ask_electors`] has something to do again.
     pub(crate) fn lease_deadline(&self) -> Option<Instant> {
-        let electors = self.lease.electors.iter();
-        electors
+        self.lease
+            .electors
+            .iter()
             .filter(|(peer, _)| self.is_live(**peer))
             .map(|(_, state)| state.again)
             .min()
@@ -308,18 +310,20 @@ impl Allocator {
 /// The parts of `own` that are in none of the others.
 fn without(own: Vec<Span>, others: &[Span]) -> Vec<Span> {
     others.iter().fold(own, |own, other| {
-        let rest = own.into_iter().flat_map(|span| {
-            let before = Span {
-                end: span.end.min(other.start.max(span.start)),
-                ..span
-            };
-            let after = Span {
-                start: span.start.max(other.end.min(span.end)),
-                ..span
-            };
-            [before, after]
-        });
-        rest.filter(|span| !span.is_empty()).collect()
+        own.into_iter()
+            .flat_map(|span| {
+                let before = Span {
+                    end: span.end.min(other.start.max(span.start)),
+                    ..span
+                };
+                let after = Span {
+                    start: span.start.max(other.end.min(span.end)),
+                    ..span
+                };
+                [before, after]
+            })
+            .filter(|span| !span.is_empty())
+            .collect()
     })
 }
 

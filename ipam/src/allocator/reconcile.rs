@@ -119,8 +119,11 @@ impl Allocator {
         if merged.electorate().decisions() <= ring.electorate().decisions() {
             return;
         }
-        let losers = merged.losers(ring).into_iter();
-        let losers: Vec<_> = losers.filter(|peer| self.is_live(*peer)).collect();
+        let losers: Vec<_> = merged
+            .losers(ring)
+            .into_iter()
+            .filter(|peer| self.is_live(*peer))
+            .collect();
         if !losers.is_empty() {
             self.settling.ask_again = Some(now);
         }
@@ -155,8 +158,9 @@ impl Allocator {
 
     /// The addresses held here that another peer owns, and that owner.
     pub(crate) fn unsettled(&self) -> impl Iterator<Item = (&ContainerId, Addr, PeerName)> {
-        let held = self.space.iter();
-        held.filter(|(_, _, holding)| holding.hold == Hold::Unsettled)
+        self.space
+            .iter()
+            .filter(|(_, _, holding)| holding.hold == Hold::Unsettled)
             .filter_map(|(container, addr, _)| {
                 let owner = self.ring.as_ref()?.owner_of(addr)?;
                 Some((container, addr, owner))
@@ -177,28 +181,30 @@ impl Allocator {
         };
         let near = |peer: PeerName| peer == self.config.us || self.is_near(peer, now);
         let held = ring.claims().iter().filter(|(_, claim)| claim.held);
-        let mut claims = held.filter(|((_, claimant), _)| near(*claimant));
-        claims.any(|((addr, claimant), _)| {
-            let owner = ring.owner_of(*addr).filter(|owner| owner != claimant);
-            let others = ring.claimants(*addr).filter(|other| other != claimant);
-            owner.into_iter().chain(others).any(near)
-        })
+        held.filter(|((_, claimant), _)| near(*claimant))
+            .any(|((addr, claimant), _)| {
+                let owner = ring.owner_of(*addr).filter(|owner| owner != claimant);
+                let others = ring.claimants(*addr).filter(|other| other != claimant);
+                owner.into_iter().chain(others).any(near)
+            })
     }
 
     /// A claimant within reach that comes before `asker`.
     pub(crate) fn rival(&self, addr: Addr, asker: PeerName, now: Instant) -> Option<PeerName> {
         let ring = self.ring.as_ref()?;
         let claimed = ring.is_claimed_by(addr, asker);
-        let mut others = ring.claimants(addr).filter(|peer| *peer != asker);
-        others.find(|peer| self.is_near(*peer, now) && !(claimed && asker < *peer))
+        ring.claimants(addr)
+            .filter(|peer| *peer != asker)
+            .find(|peer| self.is_near(*peer, now) && !(claimed && asker < *peer))
     }
 
     /// Addresses that must not be given out, because a peer within reach claims them.
     pub(crate) fn claimed_by_others(&self, now: Instant) -> BTreeSet<Addr> {
         let us = self.config.us;
         let claims = self.ring.iter().flat_map(|ring| ring.claims());
-        let held = claims.filter(|((_, peer), claim)| claim.held && *peer != us);
-        held.filter(|((_, peer), _)| self.is_near(*peer, now))
+        claims
+            .filter(|((_, peer), claim)| claim.held && *peer != us)
+            .filter(|((_, peer), _)| self.is_near(*peer, now))
             .map(|((addr, _), _)| *addr)
             .collect()
     }
@@ -213,8 +219,7 @@ impl Allocator {
 
     fn settling_own(&self, now: Instant) -> bool {
         let grace = self.is_assumed_reachable(now);
-        let mut unsettled = self.unsettled();
-        unsettled
+        self.unsettled()
             .any(|(_, addr, owner)| grace || self.is_live(owner) || !self.is_ours_for_now(addr))
     }
 
@@ -232,8 +237,9 @@ impl Allocator {
     fn reconcile_claims(&mut self, now: Instant) {
         let us = self.config.us;
         let own = |ring: &Ring| {
-            let mut claims = ring.claims().iter();
-            claims.any(|((_, peer), claim)| *peer == us && claim.held)
+            ring.claims()
+                .iter()
+                .any(|((_, peer), claim)| *peer == us && claim.held)
         };
         // Most often there is nothing to do, and a ring is costly to copy.
         if self.unsettled().next().is_none() && !self.ring.as_ref().is_some_and(own) {
@@ -357,8 +363,13 @@ impl Allocator {
         };
         self.reconcile_claims(now);
         if self.settling.ask_again.is_some_and(|at| at <= now) {
-            let awaited = self.settling.awaited.keys().copied();
-            let awaited: Vec<_> = awaited.filter(|peer| self.is_live(*peer)).collect();
+            let awaited: Vec<_> = self
+                .settling
+                .awaited
+                .keys()
+                .copied()
+                .filter(|peer| self.is_live(*peer))
+                .collect();
             self.settling.ask_again = (!awaited.is_empty()).then_some(now + REPLY_TIMEOUT);
             for peer in awaited {
                 let (ring, digest) = (id, self.digest);

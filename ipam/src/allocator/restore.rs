@@ -75,8 +75,9 @@ impl Allocator {
     /// that another peer owns are claimed.
     pub(crate) fn take_holdings(&mut self, other: &mut Self, now: Instant) {
         let pool = self.config.pool;
-        let held = other.space.iter();
-        let held: Vec<_> = held
+        let held: Vec<_> = other
+            .space
+            .iter()
             .filter(|(_, addr, _)| pool.contains(*addr))
             .map(|(container, addr, holding)| (container.clone(), addr, holding))
             .collect();

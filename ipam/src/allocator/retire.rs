@@ -172,8 +172,10 @@ impl Allocator {
                 } else {
                     UNUSED_SHORT
                 };
-                let since = self.retiring.since.filter(|_| !self.is_needed());
-                since.is_some_and(|since| self.ring.is_none() || since + wait <= now)
+                self.retiring
+                    .since
+                    .filter(|_| !self.is_needed())
+                    .is_some_and(|since| self.ring.is_none() || since + wait <= now)
             }
             ASK_NOW => !self.is_in_use(),
             FAREWELL if self.is_in_use() => {

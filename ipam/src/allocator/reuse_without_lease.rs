@@ -48,8 +48,10 @@ impl Returning {
 
     /// An address of a subnet that is not in `avoid`.
     pub(crate) fn pick(&self, subnet: Cidr, avoid: &BTreeSet<Addr>) -> Option<Addr> {
-        let mut all = self.addrs.iter().copied();
-        all.find(|addr| Span::hosts(subnet).contains(*addr) && !avoid.contains(addr))
+        self.addrs
+            .iter()
+            .copied()
+            .find(|addr| Span::hosts(subnet).contains(*addr) && !avoid.contains(addr))
     }
 
     pub(crate) fn take(&mut self, addr: Addr) {
@@ -82,9 +84,10 @@ impl Allocator {
             return;
         }
         let us = self.config.us;
-        let usable = match self.returning.is_restarting(now) {
-            true => Vec::new(),
-            false => self.usable(now),
+        let usable = if self.returning.is_restarting(now) {
+            Vec::new()
+        } else {
+            self.usable(now)
         };
         let ring = self.ring.as_ref();
         self.returning.addrs.retain(|addr| {
@@ -95,10 +98,11 @@ impl Allocator {
 
     /// The addresses of the pool that are in use here, from the view of other peers.
     pub(crate) fn in_use(&self) -> BTreeSet<Addr> {
-        let held = self.space.iter();
-        let held = held.filter(|(_, _, holding)| holding.hold == Hold::Settled);
-        let held = held.map(|(_, addr, _)| addr);
-        held.filter(|addr| self.config.pool.contains(*addr))
+        self.space
+            .iter()
+            .filter(|(_, _, holding)| holding.hold == Hold::Settled)
+            .map(|(_, addr, _)| addr)
+            .filter(|addr| self.config.pool.contains(*addr))
             .chain(self.returning.addrs.iter().copied())
             .collect()
     }

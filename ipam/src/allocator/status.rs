@@ -247,25 +247,31 @@ impl Allocator {
     }
 
     fn pending_requests(&self) -> Vec<PendingRequest> {
-        let pending = self.pending.iter().map(|pending| PendingRequest {
-            id: pending.id,
-            request: pending.request.clone(),
-            waits_for: self.waits_for(&pending.request),
-        });
-        pending.collect()
+        self.pending
+            .iter()
+            .map(|pending| PendingRequest {
+                id: pending.id,
+                request: pending.request.clone(),
+                waits_for: self.waits_for(&pending.request),
+            })
+            .collect()
     }
 
     fn elector_list(&self) -> Vec<Elector> {
         let now = self.clock.read_at();
         let us = self.config.us;
-        let electors = self.ring.as_ref().map(|ring| ring.electorate().electors());
-        let electors = electors.into_iter().flatten().map(|peer| Elector {
-            peer,
-            reachable: peer == us || self.is_live(peer),
-            acked: self.acked_age(peer, now),
-            refuses: self.is_refused_by(peer),
-        });
-        electors.collect()
+        self.ring
+            .as_ref()
+            .map(|ring| ring.electorate().electors())
+            .into_iter()
+            .flatten()
+            .map(|peer| Elector {
+                peer,
+                reachable: peer == us || self.is_live(peer),
+                acked: self.acked_age(peer, now),
+                refuses: self.is_refused_by(peer),
+            })
+            .collect()
     }
 
     /// The owners and electors out of reach; empty if we are no elector.
@@ -279,24 +285,27 @@ impl Allocator {
             return Vec::new();
         }
         let quorum = self.electors_here(&electors) >= self.votes_needed(&electors);
-        let missing = self.missing(ring).into_iter().map(|peer| PendingTakeover {
-            peer,
-            silent: self.silence(peer, now),
-            left: self.until_takeover(peer, now),
-            quorum,
-        });
-        missing.collect()
+        self.missing(ring)
+            .into_iter()
+            .map(|peer| PendingTakeover {
+                peer,
+                silent: self.silence(peer, now),
+                left: self.until_takeover(peer, now),
+                quorum,
+            })
+            .collect()
     }
 
     /// Addresses held here that are being claimed from their owner.
     pub fn unsettled_list(&self) -> Vec<Unsettled> {
-        let unsettled = self.unsettled().map(|(container, addr, owner)| Unsettled {
-            container: container.clone(),
-            addr,
-            owner,
-            reachable: self.is_live(owner),
-        });
-        unsettled.collect()
+        self.unsettled()
+            .map(|(container, addr, owner)| Unsettled {
+                container: container.clone(),
+                addr,
+                owner,
+                reachable: self.is_live(owner),
+            })
+            .collect()
     }
 
     /// Containers that lost their address to another peer.

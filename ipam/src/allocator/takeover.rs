@@ -74,8 +74,11 @@ impl TakeoverConsensus {
     }
 
     pub(crate) fn accepted(&self) -> Option<&Decision> {
-        let accepted = self.votes.acceptor.accepted.as_ref();
-        accepted.map(|(_, decision)| decision)
+        self.votes
+            .acceptor
+            .accepted
+            .as_ref()
+            .map(|(_, decision)| decision)
     }
 
     /// Whether the decision that we accepted, if any, keeps these electors.
@@ -98,8 +101,10 @@ impl Allocator {
             return;
         }
         self.takeover.looked = Some(now);
-        let next = self.ring.as_ref();
-        let next = next.and_then(|ring| self.next_silence(ring, now));
+        let next = self
+            .ring
+            .as_ref()
+            .and_then(|ring| self.next_silence(ring, now));
         let Some(decision) = self.next_decision(now) else {
             self.takeover.proposer.stop();
             self.takeover.due = next;
@@ -125,8 +130,7 @@ impl Allocator {
         if !electors.contains(&us) || self.electors_here(&electors) < self.votes_needed(&electors) {
             return None;
         }
-        let proposal = self.proposal(ring, &electors, now);
-        proposal.or_else(|| {
+        self.proposal(ring, &electors, now).or_else(|| {
             // Nothing new, but an unfinished decision must be completed.
             self.takeover.accepted().map(|_| Decision {
                 taken: BTreeSet::new(),
@@ -158,8 +162,9 @@ impl Allocator {
                 taken,
             });
         }
-        let more = self.candidate(ring, now);
-        let more = more.filter(|_| electors.len() < MAX_ELECTORS)?;
+        let more = self
+            .candidate(ring, now)
+            .filter(|_| electors.len() < MAX_ELECTORS)?;
         let mut electors = electors.clone();
         electors.insert(more);
         Some(Decision {
@@ -172,14 +177,17 @@ impl Allocator {
 
     pub(crate) fn electors_here(&self, electors: &BTreeSet<PeerName>) -> usize {
         let us = self.config.us;
-        let here = electors.iter().filter(|e| **e == us || self.is_live(**e));
-        here.count()
+        electors
+            .iter()
+            .filter(|e| **e == us || self.is_live(**e))
+            .count()
     }
 
     pub(crate) fn votes_needed(&self, electors: &BTreeSet<PeerName>) -> usize {
-        match self.config.rules.keep(Rule::ElectorQuorum) {
-            true => majority(electors.len()),
-            false => 1,
+        if self.config.rules.keep(Rule::ElectorQuorum) {
+            majority(electors.len())
+        } else {
+            1
         }
     }
 
@@ -187,8 +195,10 @@ impl Allocator {
     fn turn(&self) -> usize {
         let us = self.config.us;
         let before = |elector: &&PeerName| **elector < us && self.is_live(**elector);
-        let electors = self.ring.as_ref().map(|ring| ring.electorate().electors());
-        electors.map_or(0, |electors| electors.iter().filter(before).count())
+        self.ring
+            .as_ref()
+            .map(|ring| ring.electorate().electors())
+            .map_or(0, |electors| electors.iter().filter(before).count())
     }
 
     fn prepare_decision(&mut self, now: Instant) {
@@ -376,6 +386,8 @@ fn may_be_chosen(
 ) -> bool {
     let free = |peer: &PeerName| promises.get(peer).is_some_and(Option::is_none);
     let electors = ring.electorate().named().iter();
-    let others = electors.filter(|peer| !free(peer) && !decision.taken.contains(peer));
-    others.count() >= needed
+    electors
+        .filter(|peer| !free(peer) && !decision.taken.contains(peer))
+        .count()
+        >= needed
 }

@@ -200,8 +200,10 @@ impl Allocator {
         let words = electors.iter().filter(|peer| self.has_renewed(**peer, now));
         let known = words.count() + usize::from(self.counts_itself(&electors));
         let lacking = blocking(electors.len()).saturating_sub(known);
-        let others = electors.iter().copied();
-        let others = others.filter(|peer| *peer != us && !self.has_renewed(*peer, now));
+        let others = electors
+            .iter()
+            .copied()
+            .filter(|peer| *peer != us && !self.has_renewed(*peer, now));
         let (from, unreachable) = others.partition(|peer| self.is_live(*peer));
         WaitsFor::Electors {
             lacking: lacking.max(1),

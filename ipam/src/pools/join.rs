@@ -62,8 +62,12 @@ impl Pools {
 
     /// Joins a pool, and dissolves those inside of it.
     pub(super) fn join(&mut self, pool: Cidr, now: Instant) -> Result<(), AddPoolError> {
-        let overlapping = self.allocators.keys().filter(|other| other.overlaps(pool));
-        let overlapping: Vec<_> = overlapping.copied().collect();
+        let overlapping: Vec<_> = self
+            .allocators
+            .keys()
+            .filter(|other| other.overlaps(pool))
+            .copied()
+            .collect();
         let larger = |other: &&Cidr| other.prefix() <= pool.prefix() || self.is_configured(**other);
         if let Some(with) = overlapping.iter().find(larger) {
             return Err(AddPoolError::Overlaps { pool, with: *with });
@@ -125,9 +129,10 @@ impl Pools {
             us: self.config.us,
             pool,
             default_subnet: subnet.unwrap_or(pool),
-            init: match self.config.pools.is_empty() {
-                true => Init::Observer,
-                false => self.config.init.clone(),
+            init: if self.config.pools.is_empty() {
+                Init::Observer
+            } else {
+                self.config.init.clone()
             },
             targets: self.config.targets,
             shared: self.config.shared && self.is_configured(pool),

@@ -22,8 +22,10 @@ impl Pools {
 
     fn order_removal(&mut self, pool: Cidr, now: Instant) -> Result<(), RemovePoolError> {
         let configured = self.is_configured(pool);
-        let allocator = self.allocators.get_mut(&pool);
-        let allocator = allocator.ok_or(RemovePoolError::Unknown { pool })?;
+        let allocator = self
+            .allocators
+            .get_mut(&pool)
+            .ok_or(RemovePoolError::Unknown { pool })?;
         if configured {
             return Err(RemovePoolError::Configured { pool });
         }

@@ -73,8 +73,11 @@ fn priming_is_of_the_default_pools_of_both_families_and_answered_once() {
     ]);
     pools.prime(RequestId(1), start());
     assert_eq!(answers(&mut pools), [Ok(Answer::Primed)]);
-    let with_ring = pools.iter().filter(|a| a.digest() != Digest::NONE);
-    let with_ring: Vec<_> = with_ring.map(|a| a.pool().to_string()).collect();
+    let with_ring: Vec<_> = pools
+        .iter()
+        .filter(|a| a.digest() != Digest::NONE)
+        .map(|a| a.pool().to_string())
+        .collect();
     assert_eq!(with_ring, ["10.32.0.0/12", "fd57:1::/64"]);
     // Both refuse, and it is recorded once.
     pools.hand_over(start());

@@ -52,8 +52,10 @@ impl Ring {
     /// The peers that claim an address.
     pub(crate) fn claimants(&self, addr: Addr) -> impl Iterator<Item = PeerName> + use<'_> {
         let all = (addr, PeerName::from_bytes([0; 6]))..=(addr, PeerName::from_bytes([0xff; 6]));
-        let held = self.claims.range(all).filter(|(_, claim)| claim.held);
-        held.map(|((_, claimant), _)| *claimant)
+        self.claims
+            .range(all)
+            .filter(|(_, claim)| claim.held)
+            .map(|((_, claimant), _)| *claimant)
     }
 
     fn set_claim(&mut self, addr: Addr, us: PeerName, held: bool) {

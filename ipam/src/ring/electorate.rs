@@ -71,8 +71,9 @@ impl Electorate {
 
     /// The electors that count. If all were removed, their replacements do.
     pub(crate) fn electors(&self) -> BTreeSet<PeerName> {
-        let left = self.electors.iter();
-        let left: BTreeSet<_> = left
+        let left: BTreeSet<_> = self
+            .electors
+            .iter()
             .filter(|peer| !self.removed.contains_key(peer))
             .copied()
             .collect();

@@ -45,8 +45,9 @@ impl TakeoverEpochs {
             start: position,
             end: Position::MAX,
         };
-        let before = self.parts.range(..=up_to).next_back();
-        before
+        self.parts
+            .range(..=up_to)
+            .next_back()
             .filter(|(span, _)| position < span.end)
             .map_or(0, |(_, decision)| *decision)
     }

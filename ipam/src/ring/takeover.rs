@@ -54,8 +54,11 @@ impl Ring {
             stamp: 0,
             free: 0,
         };
-        let spans = spans.iter().map(|span| span.intersect(Span::of(self.pool)));
-        let spans: Vec<_> = spans.filter(|span| !span.is_empty()).collect();
+        let spans: Vec<_> = spans
+            .iter()
+            .map(|span| span.intersect(Span::of(self.pool)))
+            .filter(|span| !span.is_empty())
+            .collect();
         for span in &spans {
             self.split_at(span.end);
             self.entries.retain(|token, _| !span.contains(*token));
@@ -70,15 +73,20 @@ impl Ring {
     /// The owners of any part of these ranges.
     pub(crate) fn owners_within(&self, spans: &[Span]) -> BTreeSet<PeerName> {
         let inside = |other: Span| spans.iter().any(|span| span.overlaps(other));
-        let ranges = self.ranges().filter(|(span, _)| inside(*span));
-        ranges.map(|(_, entry)| entry.owner).collect()
+        self.ranges()
+            .filter(|(span, _)| inside(*span))
+            .map(|(_, entry)| entry.owner)
+            .collect()
     }
 
     /// The peers that lost ranges by decisions since `before`.
     pub(crate) fn losers(&self, before: &Self) -> BTreeSet<PeerName> {
         let known = before.electorate.decisions();
-        let decided = self.ranges().filter(|(_, entry)| entry.decision > known);
-        let decided: Vec<_> = decided.map(|(span, _)| span).collect();
+        let decided: Vec<_> = self
+            .ranges()
+            .filter(|(_, entry)| entry.decision > known)
+            .map(|(span, _)| span)
+            .collect();
         before.owners_within(&decided)
     }
 

@@ -54,8 +54,7 @@ fn any_entries() -> impl Strategy<Value = Vec<(Addr, Entry)>> {
 fn any_claims() -> impl Strategy<Value = Vec<(Addr, PeerName, Claim)>> {
     let claim = (0..3_u32, any::<bool>());
     proptest::collection::btree_map((0..64_u32, 1..4_u8), claim, 0..6).prop_map(|map| {
-        let claims = map.into_iter();
-        claims
+        map.into_iter()
             .map(|((at, by), (stamp, held))| (addr(at.into()), peer(by), Claim { stamp, held }))
             .collect()
     })

@@ -16,9 +16,10 @@ fn with_clocks(seed: u64, rules: Rules, rates: &[u32]) -> Cluster {
     let pool = POOL.parse().unwrap();
     let seeds = Init::Seed((0..electors).map(name).collect());
     let configs = (0..=electors).map(|n| {
-        let init = match n < electors {
-            true => seeds.clone(),
-            false => Init::Observer,
+        let init = if n < electors {
+            seeds.clone()
+        } else {
+            Init::Observer
         };
         crate::Config {
             times: TIMES,
@@ -40,8 +41,11 @@ fn with_clocks(seed: u64, rules: Rules, rates: &[u32]) -> Cluster {
 }
 
 fn decisions(cluster: &mut Cluster, n: usize) -> u32 {
-    let ring = cluster.allocator(n).ring.as_ref();
-    ring.map_or(0, |ring| ring.electorate().decisions())
+    cluster
+        .allocator(n)
+        .ring
+        .as_ref()
+        .map_or(0, |ring| ring.electorate().decisions())
 }
 
 /// Runs just until a peer knows of this many decisions.

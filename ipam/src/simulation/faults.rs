@@ -22,8 +22,12 @@ pub(super) fn use_somehow(cluster: &mut Cluster, containers: &mut u64) {
         return;
     }
     let dice = cluster.rng.next_u64() % 10;
-    let held = cluster.running.iter().filter(|((peer, _), _)| *peer == n);
-    let held: Vec<_> = held.map(|((_, c), a)| (c.clone(), *a)).collect();
+    let held: Vec<_> = cluster
+        .running
+        .iter()
+        .filter(|((peer, _), _)| *peer == n)
+        .map(|((_, c), a)| (c.clone(), *a))
+        .collect();
     match dice {
         0..5 => {
             *containers += 1;

@@ -372,8 +372,11 @@ fn claimants(seed: u64, owner_holds_it: bool) -> (Cluster, Addr) {
 }
 
 fn lost(cluster: &Cluster) -> Vec<(usize, Addr, PeerName)> {
-    let conflicts = cluster.conflicts.iter();
-    conflicts.map(|(n, _, a, h)| (*n, *a, *h)).collect()
+    cluster
+        .conflicts
+        .iter()
+        .map(|(n, _, a, h)| (*n, *a, *h))
+        .collect()
 }
 
 #[test]

@@ -50,17 +50,19 @@ fn drain(allocator: &mut Allocator) -> Vec<Event> {
 }
 
 fn sent(events: &[Event]) -> Vec<(PeerName, Message)> {
-    let sent = events.iter().filter_map(|event| match event {
-        Event::Send { to, bytes } => Some((*to, Message::parse(bytes, pool()).unwrap())),
-        Event::Persist(_)
-        | Event::Answer { .. }
-        | Event::Announce { .. }
-        | Event::Joined(_)
-        | Event::Forget(_)
-        | Event::Synced { .. }
-        | Event::Conflict { .. } => None,
-    });
-    sent.collect()
+    events
+        .iter()
+        .filter_map(|event| match event {
+            Event::Send { to, bytes } => Some((*to, Message::parse(bytes, pool()).unwrap())),
+            Event::Persist(_)
+            | Event::Answer { .. }
+            | Event::Announce { .. }
+            | Event::Joined(_)
+            | Event::Forget(_)
+            | Event::Synced { .. }
+            | Event::Conflict { .. } => None,
+        })
+        .collect()
 }
 
 fn deliver(allocator: &mut Allocator, from: usize, message: &Message) -> Vec<Event> {
@@ -84,17 +86,19 @@ fn tell_ring(allocator: &mut Allocator, from: usize, ring: &Ring) -> Vec<Event> 
 }
 
 fn opened(events: &[Event]) -> Vec<PeerName> {
-    let synced = events.iter().filter_map(|event| match event {
-        Event::Synced { peer } => Some(*peer),
-        Event::Persist(_)
-        | Event::Answer { .. }
-        | Event::Announce { .. }
-        | Event::Joined(_)
-        | Event::Forget(_)
-        | Event::Send { .. }
-        | Event::Conflict { .. } => None,
-    });
-    synced.collect()
+    events
+        .iter()
+        .filter_map(|event| match event {
+            Event::Synced { peer } => Some(*peer),
+            Event::Persist(_)
+            | Event::Answer { .. }
+            | Event::Announce { .. }
+            | Event::Joined(_)
+            | Event::Forget(_)
+            | Event::Send { .. }
+            | Event::Conflict { .. } => None,
+        })
+        .collect()
 }
 
 fn outcome(events: &[Event]) -> Option<Result<Answer, RequestError>> {
@@ -121,8 +125,9 @@ fn hold(allocator: &mut Allocator, container: &str, addr: Addr) {
 /// The nonce of the last question to a peer.
 fn asked(events: &[Event], peer: usize) -> Option<u32> {
     let sent = sent(events);
-    let to_peer = sent.iter().rev().filter(|(to, _)| *to == name(peer));
-    to_peer
+    sent.iter()
+        .rev()
+        .filter(|(to, _)| *to == name(peer))
         .filter_map(|(_, message)| {
             let Message::Sync { nonce, .. } = message else {
                 return None;

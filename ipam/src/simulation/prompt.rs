@@ -22,9 +22,10 @@ fn addr(host: u128) -> Addr {
 fn linked(seed: u64, founders: usize, observers: usize, times: Times) -> Cluster {
     let count = founders + observers;
     let configs = (0..count).map(|n| {
-        let init = match n < founders {
-            true => Init::Consensus(Some(founders)),
-            false => Init::Observer,
+        let init = if n < founders {
+            Init::Consensus(Some(founders))
+        } else {
+            Init::Observer
         };
         let config = config(n, pool(), init, count - 1);
         crate::Config { times, ..config }

@@ -52,8 +52,10 @@ fn unequal_clocks(cluster: &mut Cluster) {
 
 fn share(cluster: &mut Cluster, at: usize, of: usize) -> u128 {
     let owners = cluster.allocator(at).status().owners;
-    let owner = owners.iter().find(|owner| owner.peer == name(of));
-    owner.map_or(0, |owner| owner.addresses)
+    owners
+        .iter()
+        .find(|owner| owner.peer == name(of))
+        .map_or(0, |owner| owner.addresses)
 }
 
 #[test]
@@ -308,8 +310,7 @@ fn at_random(seed: u64) {
         match cluster.rng.next_u64() % 8 {
             0 | 1 => {
                 let all = 0..5;
-                let side = all.filter(|_| cluster.rng.next_u64() % 2 == 0);
-                let side: Vec<usize> = side.collect();
+                let side: Vec<usize> = all.filter(|_| cluster.rng.next_u64() % 2 == 0).collect();
                 cluster.cut(&side.into_iter().collect());
             }
             2 => cluster.cut(&BTreeSet::from([n])),

@@ -30,7 +30,8 @@ fn of_a_shared_range_only_what_is_asked_for_by_name_is_given_out() {
     cluster.address(ids[0]);
     ids.extend((0..40).map(|n| cluster.allocate(1, &format!("more{n}"), None)));
     cluster.run(30);
-    let given: Vec<Addr> = { ids.iter() }
+    let given: Vec<Addr> = ids
+        .iter()
         .filter_map(|id| cluster.answers.get(id))
         .map(|answer| match answer {
             Ok(Answer::Address { addr, .. }) => *addr,

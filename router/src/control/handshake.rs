@@ -115,8 +115,10 @@ impl Credentials {
     ) -> Result<HandshakeState, snow::Error> {
         let params: NoiseParams = PATTERN.parse()?;
         let open = Psk::open();
-        let psk = attempt.checked_rem(self.psks.len());
-        let psk = psk.and_then(|at| self.psks.get(at)).unwrap_or(&open);
+        let psk = attempt
+            .checked_rem(self.psks.len())
+            .and_then(|at| self.psks.get(at))
+            .unwrap_or(&open);
         let builder = Builder::with_resolver(params, Box::new(Resolver::new(seed)))
             .local_private_key(self.identity.secret().as_slice())?
             .psk(3, psk.bytes())?

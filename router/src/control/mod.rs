@@ -89,10 +89,11 @@ impl Begun {
         let (others, ciphers) = (1..self.credentials.psks.len(), &self.credentials.ciphers);
         others.into_iter().find_map(|attempt| {
             let (side, seed) = (Side::Responder, self.seed.clone());
-            let noise = self
+            let mut noise = self
                 .credentials
-                .handshake(side, &self.preamble, seed, attempt);
-            let mut noise = noise.ok()?.ok()?;
+                .handshake(side, &self.preamble, seed, attempt)
+                .ok()?
+                .ok()?;
             let mut payload = [0; MAX_CLEAR_CHUNK];
             noise.read_message(&self.message, &mut payload).ok()?;
             noise.write_message(ciphers, &mut payload).ok()?;
@@ -329,8 +330,8 @@ impl Channel {
         }
         let key = noise
             .get_remote_static()
-            .and_then(|key| key.try_into().ok());
-        let key = key.ok_or(ChannelError::NotDue("a handshake without a key"))?;
+            .and_then(|key| key.try_into().ok())
+            .ok_or(ChannelError::NotDue("a handshake without a key"))?;
         let noise = noise
             .into_transport_mode()
             .map_err(ChannelError::Handshake)?;

@@ -47,8 +47,8 @@ mod tests {
             "192.0.2.9:6783",
             "203.0.113.1:6783",
             "2001:db8:2::9:6783",
-        ];
-        let seen = seen.map(|text| match text.strip_suffix(":6783") {
+        ]
+        .map(|text| match text.strip_suffix(":6783") {
             Some(ip) => SocketAddr::new(ip.parse().unwrap(), 6783),
             None => addr(text),
         });

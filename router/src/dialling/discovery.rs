@@ -150,15 +150,14 @@ impl Discovery {
 
     /// The peers to dial now, each at its next address, or relayed if no address answered and `has_way`.
     pub(crate) fn due(&self, has_way: impl Fn(PeerName) -> bool, now: Instant) -> Vec<Candidate> {
-        let due = self
-            .known
+        self.known
             .iter()
-            .filter(|(_, known)| known.dial.is_due(now));
-        due.filter_map(|(peer, known)| {
-            let relayed = known.relayed && has_way(*peer);
-            self.candidate(*peer, known, relayed)
-        })
-        .collect()
+            .filter(|(_, known)| known.dial.is_due(now))
+            .filter_map(|(peer, known)| {
+                let relayed = known.relayed && has_way(*peer);
+                self.candidate(*peer, known, relayed)
+            })
+            .collect()
     }
 
     /// The dial state of one peer.
@@ -254,8 +253,10 @@ impl Discovery {
         // whether they can be dialled is asked last.
         let mut first: Option<Instant> = None;
         for (peer, known) in &self.known {
-            let due = known.dial.due_at();
-            let due = due.filter(|at| first.is_none_or(|first| *at < first));
+            let due = known
+                .dial
+                .due_at()
+                .filter(|at| first.is_none_or(|first| *at < first));
             if due.is_some() && self.candidate(*peer, known, false).is_some() {
                 first = due;
             }
@@ -265,13 +266,12 @@ impl Discovery {
 
     /// Peers that were dialled and are not connected, with the address that is next.
     pub(crate) fn failing(&self) -> impl Iterator<Item = (Candidate, &Dial)> {
-        let failing = self
-            .known
+        self.known
             .iter()
-            .filter(|(_, known)| known.dial.error().is_some());
-        failing.filter_map(|(peer, known)| {
-            Some((self.candidate(*peer, known, known.relayed)?, &known.dial))
-        })
+            .filter(|(_, known)| known.dial.error().is_some())
+            .filter_map(|(peer, known)| {
+                Some((self.candidate(*peer, known, known.relayed)?, &known.dial))
+            })
     }
 
     fn candidate(&self, peer: PeerName, known: &Known, relayed: bool) -> Option<Candidate> {

@@ -69,9 +69,10 @@ impl FromStr for Target {
         if !is_host(host) {
             return Err(wrong());
         }
-        let host = match is_ipv6(host) {
-            true => host.to_owned(),
-            false => host.to_ascii_lowercase(),
+        let host = if is_ipv6(host) {
+            host.to_owned()
+        } else {
+            host.to_ascii_lowercase()
         };
         Ok(Self { host, port })
     }
@@ -143,8 +144,11 @@ impl Targets {
 
     /// Those whose time has come.
     pub(crate) fn due(&self, now: Instant) -> Vec<Target> {
-        let due = self.entries.iter().filter(|(_, e)| e.dial.is_due(now));
-        due.map(|(target, _)| target.clone()).collect()
+        self.entries
+            .iter()
+            .filter(|(_, e)| e.dial.is_due(now))
+            .map(|(target, _)| target.clone())
+            .collect()
     }
 
     /// What is being done about one target.

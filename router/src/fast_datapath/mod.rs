@@ -264,13 +264,14 @@ impl FastDatapath {
         let probe = self
             .probes
             .as_ref()
-            .filter(|probes| probes.their_offer.is_some());
-        let probe = probe
+            .filter(|probes| probes.their_offer.is_some())
             .filter(|_| self.admitted.is_some())
             .map(|probes| probes.due);
         let over = self.disconnected_at.map(|at| at + HOLD_TIME);
-        let all = [probe, over, self.alternative_at, self.held_until];
-        all.into_iter().flatten().min()
+        [probe, over, self.alternative_at, self.held_until]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Whether this state can be discarded.

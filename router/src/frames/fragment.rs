@@ -120,8 +120,9 @@ impl Reassembly {
         }
         self.expire(now);
         let at = self.slot_of(header, now);
-        let slot = self.slots.get_mut(at);
-        slot.map_or(Ok(None), |slot| slot.put(header, piece))
+        self.slots
+            .get_mut(at)
+            .map_or(Ok(None), |slot| slot.put(header, piece))
     }
 
     /// Rebuilds the missing piece of a message from the parity of all, and returns the message. `None` unless exactly one
@@ -183,8 +184,9 @@ impl Reassembly {
         self.note_later();
         // Free ones come first, then the oldest.
         let since = |slot: &Slot| slot.is_waiting().then_some(slot.begun);
-        let slots = self.slots.iter_mut().enumerate();
-        slots
+        self.slots
+            .iter_mut()
+            .enumerate()
             .min_by_key(|(_, slot)| since(slot))
             .map_or(0, |(at, slot)| {
                 self.lost += usize::from(slot.is_waiting());
@@ -326,8 +328,8 @@ mod tests {
 
     fn pieces(message: &[u8], room: usize, number: u32) -> Vec<(FragmentHeader, Vec<u8>)> {
         let split = Split::new(message.len(), room).unwrap();
-        let pieces = split.pieces(number);
-        pieces
+        split
+            .pieces(number)
             .map(|(header, at)| (header, message[at].to_vec()))
             .collect()
     }

@@ -141,8 +141,11 @@ mod tests {
     fn packet(len: usize, counter: u64) -> Vec<u8> {
         let (receiver, counter) = (ReceiverIndex(7), Counter(counter));
         let sealed = (HEADER_LEN..len + MAX_GROWTH).map(|n| (n % 251) as u8);
-        let header = Header { receiver, counter }.emit();
-        header.into_iter().chain(sealed).collect()
+        Header { receiver, counter }
+            .emit()
+            .into_iter()
+            .chain(sealed)
+            .collect()
     }
 
     /// Its datagrams, their size and their parity.

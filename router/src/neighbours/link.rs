@@ -220,8 +220,11 @@ impl Link {
     }
 
     fn silent_at(&self) -> Instant {
-        let since = self.up().map(|up| up.since).max(self.received);
-        since.unwrap_or(self.began) + KEEPALIVE_TIMEOUT
+        self.up()
+            .map(|up| up.since)
+            .max(self.received)
+            .unwrap_or(self.began)
+            + KEEPALIVE_TIMEOUT
     }
 
     /// Its next deadline, and the reason.
@@ -291,15 +294,19 @@ impl Up {
         // Without the peer's key we cannot send heartbeats; a key that never comes is detected later.
         let dead_at = self.liveness.dead_at();
         let (question, probe) = if self.keys.can_send() {
-            let probe = self.path.poll_timeout().filter(|_| self.announced);
-            let probe = probe.unwrap_or(dead_at);
+            let probe = self
+                .path
+                .poll_timeout()
+                .filter(|_| self.announced)
+                .unwrap_or(dead_at);
             (self.liveness.poll_timeout(), probe)
         } else {
             (dead_at, dead_at)
         };
-        let public_at = match self.is_public {
-            true => dead_at,
-            false => self.since + PUBLISH_DELAY,
+        let public_at = if self.is_public {
+            dead_at
+        } else {
+            self.since + PUBLISH_DELAY
         };
         [
             (public_at, "link is published"),

@@ -97,15 +97,18 @@ impl LinkTable {
     pub(crate) fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let first = self.due.first().map(|(_, conn)| conn);
         let all = first.into_iter().chain(&self.touched);
-        let times = all.filter_map(|conn| Some(self.get(conn)?.poll_timeout()));
-        times.min_by_key(|(at, _)| *at)
+        all.filter_map(|conn| Some(self.get(conn)?.poll_timeout()))
+            .min_by_key(|(at, _)| *at)
     }
 
     /// The connections that are due.
     pub(crate) fn due(&mut self, now: Instant) -> BTreeSet<ConnId> {
         self.put_in_order();
-        let due = self.due.iter().take_while(|(at, _)| *at <= now);
-        due.map(|(_, conn)| *conn).collect()
+        self.due
+            .iter()
+            .take_while(|(at, _)| *at <= now)
+            .map(|(_, conn)| *conn)
+            .collect()
     }
 
     /// Makes room for one more touched connection.

@@ -88,9 +88,10 @@ impl NeighbourSelection {
     /// would otherwise dial as many as the limit allows and drop most of them again.
     pub(crate) fn peers_changed(&mut self, peers: usize, now: Instant) {
         if self.limit > 0 {
-            let at = match !self.is_sparse && peers > self.limit + 1 {
-                true => now,
-                false => now + COALESCE_DELAY,
+            let at = if !self.is_sparse && peers > self.limit + 1 {
+                now
+            } else {
+                now + COALESCE_DELAY
             };
             self.review_at = Some(self.review_at.map_or(at, |before| before.min(at)));
         }
@@ -130,9 +131,10 @@ impl NeighbourSelection {
     ) -> Vec<PeerName> {
         let before = std::mem::take(&mut self.ring_neighbours);
         let others = peers.len().saturating_sub(1);
-        self.is_sparse = match self.is_sparse {
-            false => self.limit > 0 && others > self.limit,
-            true => others > self.dense_limit(),
+        self.is_sparse = if self.is_sparse {
+            others > self.dense_limit()
+        } else {
+            self.limit > 0 && others > self.limit
         };
         if self.is_sparse {
             let settled_at = self.churn.review(peers, now);

@@ -123,8 +123,9 @@ impl Router {
 
     /// Connections that wait for a decision on this one.
     pub(super) fn waiting_for(&self, over: ConnId) -> Vec<ConnId> {
-        let links = self.conns.links.iter();
-        links
+        self.conns
+            .links
+            .iter()
             .filter(|(_, link)| link.waits_for() == Some(over))
             .map(|(conn, _)| *conn)
             .collect()

@@ -88,9 +88,10 @@ impl Router {
             let absent =
                 |ring_neighbours: &PeerName| !self.conns.peers.contains_key(ring_neighbours);
             let reserved = self.selection.ring_neighbours().filter(absent).count();
-            return match count + reserved < limit {
-                true => Slot::Free,
-                false => Slot::None,
+            return if count + reserved < limit {
+                Slot::Free
+            } else {
+                Slot::None
             };
         }
         match self.least_useful() {
@@ -124,13 +125,19 @@ impl Router {
         if !self.selection.is_settled() || holding.count() < 2 {
             return;
         }
-        let ours = self.conns.peers.iter().filter(|(peer, conn)| {
-            let link = self.conns.links.get(conn);
-            let old = |link: &Link| link.up().is_some_and(|up| now >= up.since + MIN_AGE);
-            let found = |link: &Link| matches!(link.origin, Origin::Discovered(_));
-            !self.selection.wants(**peer) && link.is_some_and(|link| found(link) && old(link))
-        });
-        let ours: Vec<_> = ours.map(|(_, conn)| *conn).take(MAX_DROPPED).collect();
+        let ours: Vec<_> = self
+            .conns
+            .peers
+            .iter()
+            .filter(|(peer, conn)| {
+                let link = self.conns.links.get(conn);
+                let old = |link: &Link| link.up().is_some_and(|up| now >= up.since + MIN_AGE);
+                let found = |link: &Link| matches!(link.origin, Origin::Discovered(_));
+                !self.selection.wants(**peer) && link.is_some_and(|link| found(link) && old(link))
+            })
+            .map(|(_, conn)| *conn)
+            .take(MAX_DROPPED)
+            .collect();
         for conn in ours {
             let text = "it carries nothing, and traffic is relayed by other peers";
             self.refuse(conn, RefusalReason::Unneeded, text, now);
@@ -146,18 +153,24 @@ impl Router {
         });
         let links = spare.filter_map(|(_, conn)| Some((conn, self.conns.links.get(conn)?)));
         let unasked = links.filter(|(_, link)| !matches!(link.origin, Origin::Target(_)));
-        let oldest = unasked.min_by_key(|(_, link)| link.up().map(|up| up.since));
-        oldest.map(|(conn, _)| *conn)
+        unasked
+            .min_by_key(|(_, link)| link.up().map(|up| up.since))
+            .map(|(conn, _)| *conn)
     }
 
     /// Whether a peer has connections with at least two others.
     fn has_others(&self, peer: PeerName) -> bool {
         let topology = self.mesh.topology();
         let links = topology.links(peer).into_iter().flatten();
-        let others = links.filter(|(other, link)| {
-            **other != self.config.name && !link.relayed && topology.linked_both_ways(peer, **other)
-        });
-        others.take(2).count() == 2
+        links
+            .filter(|(other, link)| {
+                **other != self.config.name
+                    && !link.relayed
+                    && topology.linked_both_ways(peer, **other)
+            })
+            .take(2)
+            .count()
+            == 2
     }
 
     fn is_linked(&self, peer: PeerName) -> bool {

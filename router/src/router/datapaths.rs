@@ -54,8 +54,10 @@ impl Router {
 
     /// Who carries frames to this peer.
     pub fn datapath_status(&self, peer: PeerName) -> DatapathStatus {
-        let datapath = self.datapaths.get(&peer).map(FastDatapath::status);
-        datapath.unwrap_or(DatapathStatus::Sealed(None))
+        self.datapaths
+            .get(&peer)
+            .map(FastDatapath::status)
+            .unwrap_or(DatapathStatus::Sealed(None))
     }
 
     /// The conditions of a peer's connection may have changed.

@@ -106,8 +106,12 @@ impl Router {
     /// Checks a neighbour's liveness now. Call it twice a second for one whose failure must be detected quickly.
     pub fn watch_closely(&mut self, peer: PeerName, now: Instant) {
         let is_it = |link: &Link| link.up().is_some() && link.name() == Some(peer);
-        let found = self.conns.links.iter().find(|(_, link)| is_it(link));
-        let found = found.map(|(&conn, _)| conn);
+        let found = self
+            .conns
+            .links
+            .iter()
+            .find(|(_, link)| is_it(link))
+            .map(|(&conn, _)| conn);
         if let Some(up) = found.and_then(|conn| self.conns.links.up_mut(conn)) {
             up.liveness.handle_no_traffic(now);
         }

@@ -24,9 +24,10 @@ impl EventQueue {
                 | Event::RetireReceive { .. }
                 | Event::FastDatapath { .. }
         );
-        match is_urgent {
-            true => self.urgent.push_back(event),
-            false => self.others.push_back(event),
+        if is_urgent {
+            self.urgent.push_back(event)
+        } else {
+            self.others.push_back(event)
         }
     }
 

@@ -36,9 +36,10 @@ impl Router {
     /// The peer cannot be reached, the rate limit is exceeded, or the message is too long.
     pub fn send(&mut self, to: PeerName, body: Vec<u8>, now: Instant) -> Result<(), SendError> {
         let conn = self.way_to(to).ok_or(SendError::NoRoute(to))?;
-        match self.has_room(conn, body.len(), now) {
-            true => self.send_urgent(to, body, now),
-            false => Err(SendError::Busy(to)),
+        if self.has_room(conn, body.len(), now) {
+            self.send_urgent(to, body, now)
+        } else {
+            Err(SendError::Busy(to))
         }
     }
 
@@ -80,8 +81,7 @@ impl Router {
         if bytes.len() > MAX_BODY {
             return Err(SendError::TooLong(bytes.len()));
         }
-        let conn = self.conns.direct(to);
-        let conn = conn.ok_or(SendError::NoRoute(to))?;
+        let conn = self.conns.direct(to).ok_or(SendError::NoRoute(to))?;
         self.send_control(conn, &Control::Gossip(bytes), now);
         self.finish(now);
         Ok(())
@@ -125,8 +125,9 @@ impl Router {
 
     /// The connection control messages for this peer go over, never a relayed one.
     pub(super) fn way_to(&self, to: PeerName) -> Option<ConnId> {
-        let direct = self.conns.direct(to);
-        direct.or_else(|| self.conns.direct(*self.mesh.routes().control.get(&to)?))
+        self.conns
+            .direct(to)
+            .or_else(|| self.conns.direct(*self.mesh.routes().control.get(&to)?))
     }
 
     /// Where to pass on a message that came by `from`; nowhere if it would go back, or if it is our own.

@@ -217,8 +217,10 @@ impl Router {
     /// Whether an inbound connection found all handshake slots taken within the last minute.
     pub fn is_crowded(&self, now: Instant) -> bool {
         let since = |at| now.saturating_duration_since(at);
-        let crowded = self.handshakes.crowded.map(since);
-        crowded.is_some_and(|ago| ago < Duration::from_secs(60))
+        self.handshakes
+            .crowded
+            .map(since)
+            .is_some_and(|ago| ago < Duration::from_secs(60))
     }
 
     /// Bytes came over a control connection.
@@ -368,7 +370,7 @@ impl Router {
             .datapaths
             .values()
             .filter_map(FastDatapath::poll_timeout);
-        let timers = [
+        [
             timer(lingering.min(), "linger"),
             timer(self.selection.poll_timeout(), "neighbour selection"),
             timer(self.holds_off.as_ref().map(|(at, _)| *at), "name clash"),
@@ -379,8 +381,10 @@ impl Router {
             timer(self.mesh.poll_timeout(), "routes"),
             timer(datapaths.min(), "fast datapath"),
             timer(self.ours_until, "own addresses"),
-        ];
-        timers.into_iter().flatten().min_by_key(|(at, _)| *at)
+        ]
+        .into_iter()
+        .flatten()
+        .min_by_key(|(at, _)| *at)
     }
 
     /// The next event, if any.
@@ -400,8 +404,8 @@ impl Router {
 
     /// Peers whose connection with us is established.
     pub fn neighbours(&self) -> Vec<PeerName> {
-        let links = self.own_links().into_iter();
-        links
+        self.own_links()
+            .into_iter()
             .filter(|(_, link)| link.established)
             .map(|(peer, _)| peer)
             .collect()
@@ -411,8 +415,10 @@ impl Router {
     /// for frames only.
     pub fn connected(&self) -> Vec<PeerName> {
         let peers = self.conns.peers.iter();
-        let direct = peers.filter(|(_, conn)| !self.conns.relays.contains(**conn));
-        direct.map(|(peer, _)| *peer).collect()
+        peers
+            .filter(|(_, conn)| !self.conns.relays.contains(**conn))
+            .map(|(peer, _)| *peer)
+            .collect()
     }
 
     /// The connections to publish; relayed ones count only while frames may flow.
@@ -422,8 +428,8 @@ impl Router {
             relayed: self.conns.relays.contains(*conn),
         };
         let peers = self.conns.peers.iter();
-        let states = peers.map(|(peer, conn)| (*peer, state(conn)));
-        states
+        peers
+            .map(|(peer, conn)| (*peer, state(conn)))
             .filter(|(_, state)| state.established || !state.relayed)
             .collect()
     }
@@ -450,8 +456,10 @@ impl Router {
 impl Conns {
     /// The connection with a peer, if it is not relayed.
     fn direct(&self, peer: PeerName) -> Option<ConnId> {
-        let conn = self.peers.get(&peer).copied();
-        conn.filter(|conn| !self.relays.contains(*conn))
+        self.peers
+            .get(&peer)
+            .copied()
+            .filter(|conn| !self.relays.contains(*conn))
     }
 
     fn next(&mut self) -> ConnId {

@@ -28,8 +28,10 @@ impl Router {
     /// Addresses that led to ourselves are dialled once more.
     pub(super) fn dial_ours_again(&mut self, now: Instant) {
         let targets = self.targets.statuses().into_iter();
-        let ours = targets.filter(|status| status.state == TargetState::Suspended);
-        let ours: Vec<Target> = ours.map(|status| status.target).collect();
+        let ours: Vec<Target> = targets
+            .filter(|status| status.state == TargetState::Suspended)
+            .map(|status| status.target)
+            .collect();
         self.targets.add(&ours, now);
         self.discovery.forget_ours();
     }
@@ -244,8 +246,8 @@ impl Conns {
     fn discovering(&self) -> usize {
         let dials = self.dials.values();
         let links = self.links.values().filter(|link| link.up().is_none());
-        let origins = dials.chain(links.map(|link| &link.origin));
-        origins
+        dials
+            .chain(links.map(|link| &link.origin))
             .filter(|origin| matches!(origin, Origin::Discovered(_)))
             .count()
     }

@@ -110,11 +110,13 @@ impl Router {
         let via = self.conns.links.get(&from)?.name()?;
         let unfinished = |by: Option<PeerName>| {
             let links = self.conns.links.values().filter(|link| link.up().is_none());
-            let origins = links.filter_map(|link| match link.origin {
-                Origin::Relayed { via } => Some(via),
-                Origin::Inbound | Origin::Target(_) | Origin::Discovered(_) => None,
-            });
-            origins.filter(|via| by.is_none_or(|by| by == *via)).count()
+            links
+                .filter_map(|link| match link.origin {
+                    Origin::Relayed { via } => Some(via),
+                    Origin::Inbound | Origin::Target(_) | Origin::Discovered(_) => None,
+                })
+                .filter(|via| by.is_none_or(|by| by == *via))
+                .count()
         };
         let full = unfinished(None) >= MAX_UNFINISHED || unfinished(Some(via)) >= MAX_EACH;
         if self.stopping || full || relay.peer == self.config.name {
@@ -193,8 +195,11 @@ impl Router {
             return;
         }
         let remote = up.liveness.remote();
-        let others = self.discovery.seen_at(peer).into_iter();
-        let others = others.filter(|to| *to != remote);
+        let others = self
+            .discovery
+            .seen_at(peer)
+            .into_iter()
+            .filter(|to| *to != remote);
         let punches = others.map(|to| Event::PunchHole {
             conn,
             to,

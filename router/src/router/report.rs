@@ -29,8 +29,10 @@ impl Router {
         all.extend(dials.filter_map(|origin| self.of_dial(origin)));
         all.extend(self.targets.statuses().iter().filter_map(of_target));
         // Relayed peers are still dialled, and are listed already.
-        let discovered = self.discovery.failing();
-        let discovered = discovered.filter(|(to, _)| !self.conns.peers.contains_key(&to.peer));
+        let discovered = self
+            .discovery
+            .failing()
+            .filter(|(to, _)| !self.conns.peers.contains_key(&to.peer));
         all.extend(discovered.filter_map(of_discovered));
         all.extend(self.failures.iter().map(of_failure));
         all
@@ -44,38 +46,42 @@ impl Router {
     ) -> BTreeMap<PeerName, OwnLink> {
         let mut states = self.own_links();
         states.retain(|peer, _| self.is_told(*peer));
-        let published = states.into_iter().filter_map(|(peer, state)| {
-            let conn = *self.conns.peers.get(&peer)?;
-            let c = self.of_link(conn, self.conns.links.get(&conn)?);
-            let remote = c.remote?;
-            let address = if state.relayed {
-                c.datagrams?
-            } else if c.outbound {
-                remote
-            } else {
-                SocketAddr::new(remote.ip(), listens(peer)?)
-            };
-            let link = OwnLink {
-                state,
-                outbound: c.outbound,
-                address,
-                datagrams: c.datagrams.filter(|datagrams| *datagrams != address),
-            };
-            Some((peer, link))
-        });
-        published.collect()
+        states
+            .into_iter()
+            .filter_map(|(peer, state)| {
+                let conn = *self.conns.peers.get(&peer)?;
+                let c = self.of_link(conn, self.conns.links.get(&conn)?);
+                let remote = c.remote?;
+                let address = if state.relayed {
+                    c.datagrams?
+                } else if c.outbound {
+                    remote
+                } else {
+                    SocketAddr::new(remote.ip(), listens(peer)?)
+                };
+                let link = OwnLink {
+                    state,
+                    outbound: c.outbound,
+                    address,
+                    datagrams: c.datagrams.filter(|datagrams| *datagrams != address),
+                };
+                Some((peer, link))
+            })
+            .collect()
     }
 
     fn is_told(&self, peer: PeerName) -> bool {
         let conn = self.conns.peers.get(&peer);
-        let link = conn.and_then(|conn| self.conns.links.get(conn));
-        link.and_then(Link::up).is_some_and(|up| up.is_public)
+        conn.and_then(|conn| self.conns.links.get(conn))
+            .and_then(Link::up)
+            .is_some_and(|up| up.is_public)
     }
 
     fn of_link(&self, conn: ConnId, link: &Link) -> ConnectionStatus {
-        let state = match link.is_established() {
-            true => ConnectionState::Established,
-            false => ConnectionState::Pending,
+        let state = if link.is_established() {
+            ConnectionState::Established
+        } else {
+            ConnectionState::Pending
         };
         let up = link.up();
         ConnectionStatus {
@@ -116,9 +122,10 @@ impl Router {
             Some((_, nickname)) => format!("control over {nickname}"),
             None => "no way for control".to_owned(),
         };
-        match waits_for.is_empty() {
-            true => via,
-            false => format!("{waits_for}; {via}"),
+        if waits_for.is_empty() {
+            via
+        } else {
+            format!("{waits_for}; {via}")
         }
     }
 

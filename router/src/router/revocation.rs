@@ -26,8 +26,8 @@ impl Router {
     pub fn keep_only(&mut self, peers: &BTreeSet<PeerName>, now: Instant) {
         let stays = |link: &Link| proven(link).is_some_and(|peer| peers.contains(&peer));
         let links = self.conns.links.iter();
-        let ended = links.filter(|(_, link)| !stays(link));
-        let mut ended: Vec<(bool, ConnId)> = ended
+        let mut ended: Vec<(bool, ConnId)> = links
+            .filter(|(_, link)| !stays(link))
             .map(|(conn, link)| (link.up().is_some(), *conn))
             .collect();
         // Connections waiting to replace another one are ended first.
@@ -74,8 +74,10 @@ impl Router {
     /// Stops dialling these peers as targets.
     pub fn forget_peers(&mut self, peers: &BTreeSet<PeerName>, now: Instant) {
         let targets = self.targets().into_iter();
-        let theirs = targets.filter(|status| status.peer.is_some_and(|peer| peers.contains(&peer)));
-        let theirs: Vec<Target> = theirs.map(|status| status.target).collect();
+        let theirs: Vec<Target> = targets
+            .filter(|status| status.peer.is_some_and(|peer| peers.contains(&peer)))
+            .map(|status| status.target)
+            .collect();
         self.forget(&theirs, now);
     }
 
@@ -85,11 +87,16 @@ impl Router {
         let us = self.config.name;
         let ours = (self.config.identity.peer_name() != us).then_some(us);
         let peers = self.conns.peers.iter();
-        let theirs = peers.filter(|(_, conn)| {
-            let link = self.conns.links.get(conn);
-            link.is_some_and(|link| proven(link).is_none())
-        });
-        theirs.map(|(peer, _)| *peer).chain(ours).collect()
+        peers
+            .filter(|(_, conn)| {
+                self.conns
+                    .links
+                    .get(conn)
+                    .is_some_and(|link| proven(link).is_none())
+            })
+            .map(|(peer, _)| *peer)
+            .chain(ours)
+            .collect()
     }
 }
 

@@ -124,8 +124,10 @@ impl Router {
     /// Closes the lingering connections that `which` selects: expired ones, or all.
     pub(super) fn close_lingering(&mut self, which: impl Fn(&Lingering) -> bool, now: Instant) {
         let lingering = self.conns.lingering.iter();
-        let due = lingering.filter(|(_, lingering)| which(lingering));
-        let due: Vec<_> = due.map(|(conn, l)| (*conn, l.place)).collect();
+        let due: Vec<_> = lingering
+            .filter(|(_, lingering)| which(lingering))
+            .map(|(conn, l)| (*conn, l.place))
+            .collect();
         for (conn, place) in due {
             self.conns.lingering.remove(&conn);
             self.close(conn, place, now);
@@ -141,8 +143,12 @@ impl Router {
             return self.close(conn, place, now);
         }
         let is_theirs = |link: &Link| takes_place(link) && is_same(link.remote.ip(), from);
-        let conn = self.conns.links.iter().find(|(_, link)| is_theirs(link));
-        let conn = conn.map(|(conn, _)| *conn);
+        let conn = self
+            .conns
+            .links
+            .iter()
+            .find(|(_, link)| is_theirs(link))
+            .map(|(conn, _)| *conn);
         if let Some(conn) = conn {
             self.hang_up(
                 conn,
@@ -235,10 +241,9 @@ impl Router {
         let uid = link.hello.as_ref()?.uid;
         let same_run = |successor: &ConnId| {
             let link = self.conns.links.get(successor);
-            let hello = link
-                .filter(|link| !link.is_held())
-                .and_then(|link| link.hello.as_ref());
-            hello.is_some_and(|hello| hello.uid == uid)
+            link.filter(|link| !link.is_held())
+                .and_then(|link| link.hello.as_ref())
+                .is_some_and(|hello| hello.uid == uid)
         };
         self.waiting_for(conn).into_iter().find(same_run)
     }

@@ -38,8 +38,10 @@ impl Graph {
         };
         let says = |name: &PeerName| -> Vec<Position> {
             let links = topology.links(*name).into_iter().flatten();
-            let counting = links.filter(|(_, link)| counts(link));
-            counting.filter_map(|(to, _)| graph.position(*to)).collect()
+            links
+                .filter(|(_, link)| counts(link))
+                .filter_map(|(to, _)| graph.position(*to))
+                .collect()
         };
         let said: Vec<_> = graph.names.iter().map(says).collect();
         let mut neighbours = Lists::default();
@@ -126,10 +128,12 @@ impl Graph {
         let counting = says.filter(|(to, link)| **to != name && counts(link));
         let known = counting.filter_map(|(to, _)| Some((*to, self.position(*to)?)));
         // Existing neighbours listed it before, and have not changed since.
-        let both = known.filter(|(to, position)| {
-            self.of(at).binary_search(position).is_ok() || of_others(*to).is_some_and(counts)
-        });
-        both.map(|(_, position)| position).collect()
+        known
+            .filter(|(to, position)| {
+                self.of(at).binary_search(position).is_ok() || of_others(*to).is_some_and(counts)
+            })
+            .map(|(_, position)| position)
+            .collect()
     }
 
     /// Replaces all connections of one peer, at both ends of each.
@@ -180,8 +184,10 @@ impl Lists {
     }
 
     fn start(&self, at: usize) -> usize {
-        let before = at.checked_sub(1).and_then(|before| self.ends.get(before));
-        before.copied().unwrap_or_default()
+        at.checked_sub(1)
+            .and_then(|before| self.ends.get(before))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Adds a list made of these parts.
@@ -282,8 +288,8 @@ mod tests {
     }
 
     fn states(links: BTreeMap<u8, bool>) -> BTreeMap<PeerName, LinkState> {
-        let links = links.into_iter();
         links
+            .into_iter()
             .map(|(n, up)| (peer(n), LinkState::direct(up)))
             .collect()
     }

@@ -167,8 +167,7 @@ mod tests {
         let (us, now) = (peer(0), crate::clock::start());
         let mut mesh = Mesh::new(us);
         let link = |to: &[PeerName]| -> BTreeMap<_, _> {
-            let links = to.iter().map(|to| (*to, LinkState::direct(true)));
-            links.collect()
+            to.iter().map(|to| (*to, LinkState::direct(true))).collect()
         };
         for n in 1..=100 {
             mesh.set_links(peer(n), link(&[us]), now);

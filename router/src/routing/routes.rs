@@ -75,9 +75,10 @@ impl Graphs {
 
     pub(crate) fn routes(&self, us: PeerName) -> Routes {
         let unicast = Arc::new(next_hops(&self.frames, us));
-        let control = match self.frames == self.control {
-            true => Arc::clone(&unicast),
-            false => Arc::new(next_hops(&self.control, us)),
+        let control = if self.frames == self.control {
+            Arc::clone(&unicast)
+        } else {
+            Arc::new(next_hops(&self.control, us))
         };
         Routes {
             unicast,
@@ -138,8 +139,9 @@ fn next_hops(graph: &Graph, us: PeerName) -> BTreeMap<PeerName, PeerName> {
                 continue;
             };
             // The first hop to a peer is the first hop to its parent, or itself beside us.
-            let hop = at(parent).filter(|_| parent != us);
-            let hop = hop.map_or(*peer, |(_, hop)| hop);
+            let hop = at(parent)
+                .filter(|_| parent != us)
+                .map_or(*peer, |(_, hop)| hop);
             if let Some(reached) = reached.get_mut(usize::from(*peer)) {
                 *reached = Some((distance, hop));
             }
@@ -150,8 +152,11 @@ fn next_hops(graph: &Graph, us: PeerName) -> BTreeMap<PeerName, PeerName> {
         }
         level = next;
     }
-    let hops = graph.names().iter().zip(reached);
-    hops.filter_map(|(name, reached)| Some((*name, graph.name(reached?.1)?)))
+    graph
+        .names()
+        .iter()
+        .zip(reached)
+        .filter_map(|(name, reached)| Some((*name, graph.name(reached?.1)?)))
         .collect()
 }
 
@@ -198,8 +203,12 @@ fn children_of(
         holds(below, **peer, bit)
             && parent(graph, **peer, origin, |p| holds(level, p, bit)) == Some(us)
     };
-    let children = graph.of(us).iter().filter(ours);
-    children.filter_map(|child| graph.name(*child)).collect()
+    graph
+        .of(us)
+        .iter()
+        .filter(ours)
+        .filter_map(|child| graph.name(*child))
+        .collect()
 }
 
 /// The neighbour of `peer` in the level above it that it gets frames from: the first at or after the
@@ -235,8 +244,7 @@ fn walk(graph: &Graph, first: usize, origins: usize) -> Vec<Vec<u64>> {
             if visited.count_ones() as usize == origins {
                 continue;
             }
-            let reached = neighbours.iter();
-            let reached = reached.filter_map(|n| level.get(usize::from(*n)));
+            let reached = neighbours.iter().filter_map(|n| level.get(usize::from(*n)));
             *next = reached.fold(0, |all, origins| all | origins) & !*visited;
             *visited |= *next;
         }

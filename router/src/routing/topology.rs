@@ -109,15 +109,15 @@ impl Topology {
 
     /// The names of all peers that have published their connections, and our own.
     pub fn peers(&self) -> BTreeSet<PeerName> {
-        let others = self.others.keys().copied();
-        others.chain([self.us]).collect()
+        self.others.keys().copied().chain([self.us]).collect()
     }
 
     /// The connections of `peer`; `None` if it has published nothing.
     pub fn links(&self, peer: PeerName) -> Option<&BTreeMap<PeerName, LinkState>> {
-        match peer == self.us {
-            true => Some(&self.own),
-            false => self.others.get(&peer),
+        if peer == self.us {
+            Some(&self.own)
+        } else {
+            self.others.get(&peer)
         }
     }
 

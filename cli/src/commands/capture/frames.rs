@@ -101,8 +101,12 @@ impl Frames {
 
 /// All of weft's bridges on this host.
 fn bridges(report: &Report) -> BTreeSet<String> {
-    let others = report.networks.iter().filter_map(|net| net.bridge.clone());
-    others.chain([report.network.bridge.clone()]).collect()
+    report
+        .networks
+        .iter()
+        .filter_map(|net| net.bridge.clone())
+        .chain([report.network.bridge.clone()])
+        .collect()
 }
 
 const NO_BRIDGES: &str = "cannot look at this host's bridges";

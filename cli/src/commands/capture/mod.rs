@@ -104,19 +104,25 @@ fn macs(report: &Report, who: Option<&str>) -> anyhow::Result<Option<BTreeSet<Ma
         return Ok(None);
     };
     let wanted = find(report, who);
-    let macs = report.router.macs.iter().filter(|mac| match &wanted {
-        Some(PingTarget::Addresses(wanted)) => {
-            mac.addresses.iter().any(|addr| wanted.contains(addr))
-        }
-        Some(PingTarget::Host(host)) => mac.nickname == host.nickname,
-        None => false,
-    });
-    let macs: BTreeSet<MacAddr> = macs.map(|mac| mac.mac).collect();
-    match macs.is_empty() {
-        true => bail!(
+    let macs: BTreeSet<MacAddr> = report
+        .router
+        .macs
+        .iter()
+        .filter(|mac| match &wanted {
+            Some(PingTarget::Addresses(wanted)) => {
+                mac.addresses.iter().any(|addr| wanted.contains(addr))
+            }
+            Some(PingTarget::Host(host)) => mac.nickname == host.nickname,
+            None => false,
+        })
+        .map(|mac| mac.mac)
+        .collect();
+    if macs.is_empty() {
+        bail!(
             "nothing on the network is called {who}: `weft status dns` and `weft peers` have all names"
-        ),
-        false => Ok(Some(macs)),
+        )
+    } else {
+        Ok(Some(macs))
     }
 }
 

@@ -47,11 +47,12 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 
 /// Runs `weft lab exec`.
 pub(crate) fn run(args: &ExecArgs) -> ExitCode {
-    let result = join(&args.lab.name, args.place).and_then(|()| run_here(&args.command));
-    result.unwrap_or_else(|error| {
-        say::progress(&format!("weft lab exec: {error:#}"));
-        ExitCode::from(FAILED)
-    })
+    join(&args.lab.name, args.place)
+        .and_then(|()| run_here(&args.command))
+        .unwrap_or_else(|error| {
+            say::progress(&format!("weft lab exec: {error:#}"));
+            ExitCode::from(FAILED)
+        })
 }
 
 fn join(name: &LabName, place: Place) -> Result<()> {

@@ -66,11 +66,9 @@ impl Matrix {
 
     /// Who did not reach whom, and why; a line each.
     pub(crate) fn failures(&self) -> Vec<String> {
-        let failed = self
-            .cells
+        self.cells
             .iter()
-            .filter_map(|(pair, cell)| Some((pair, cell.as_ref().err()?)));
-        failed
+            .filter_map(|(pair, cell)| Some((pair, cell.as_ref().err()?)))
             .map(|((from, to), error)| format!("{from} to {to}: {error}"))
             .collect()
     }

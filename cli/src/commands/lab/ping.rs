@@ -129,14 +129,17 @@ const BETWEEN: Duration = Duration::from_millis(20);
 
 /// The first IPv4 address, or IPv6 one if there is none or it is asked for.
 fn look_up(name: &str, ipv6: bool) -> Result<IpAddr> {
-    let found = (name, 0)
+    let mut found: Vec<_> = (name, 0)
         .to_socket_addrs()
-        .context("the name cannot be resolved")?;
-    let found = found.map(|address| address.ip());
-    let mut found: Vec<_> = found.filter(|ip| ip.is_ipv6() || !ipv6).collect();
+        .context("the name cannot be resolved")?
+        .map(|address| address.ip())
+        .filter(|ip| ip.is_ipv6() || !ipv6)
+        .collect();
     found.sort_by_key(IpAddr::is_ipv6);
-    let first = found.first().copied();
-    first.context("the name has no such address")
+    found
+        .first()
+        .copied()
+        .context("the name has no such address")
 }
 
 fn echo(address: IpAddr, sequence: u16, args: &PingArgs) -> Result<Duration> {
@@ -237,9 +240,10 @@ fn reply<'a>(
     identifier: u16,
     sequence: u16,
 ) -> Option<&'a [u8]> {
-    let header_length = match protocol.with_header {
-        true => usize::from(packet.first()? & 0xf) * 4,
-        false => 0,
+    let header_length = if protocol.with_header {
+        usize::from(packet.first()? & 0xf) * 4
+    } else {
+        0
     };
     let (header, data) = packet.get(header_length..)?.split_first_chunk::<8>()?;
     let [kind, code, _, _, a, b, c, d] = *header;

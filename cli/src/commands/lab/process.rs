@@ -31,8 +31,10 @@ pub(crate) fn holder(root: u32, place: Place) -> Option<u32> {
     };
     // It was started soon after the root, so few processes are read before it, however many the machine runs.
     let (later, earlier): (Vec<_>, Vec<_>) = pids().partition(|pid| *pid > root);
-    let mut all = later.into_iter().chain(earlier);
-    all.find(|pid| ancestor(*pid, generations) == Some(root) && holds(*pid))
+    later
+        .into_iter()
+        .chain(earlier)
+        .find(|pid| ancestor(*pid, generations) == Some(root) && holds(*pid))
 }
 
 fn ancestor(pid: u32, generations: u8) -> Option<u32> {

@@ -121,8 +121,8 @@ mod tests {
     use super::*;
 
     fn line_of(command: &Command) -> Vec<u8> {
-        let words = std::iter::once(command.get_program()).chain(command.get_args());
-        words
+        std::iter::once(command.get_program())
+            .chain(command.get_args())
             .flat_map(|word| [word.as_encoded_bytes(), &[0]].concat())
             .collect()
     }

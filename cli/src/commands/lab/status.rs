@@ -73,8 +73,10 @@ pub(crate) fn run(args: &StatusArgs) -> Result<()> {
 fn host(lab: &Lab, number: u16) -> Host {
     let place = Place::Host(number);
     let report = report(lab, place).ok();
-    let containers = lab.layout().containers_of(number);
-    let containers = containers.map(|container| describe_container(container, report.as_ref()));
+    let containers = lab
+        .layout()
+        .containers_of(number)
+        .map(|container| describe_container(container, report.as_ref()));
     Host {
         name: place.to_string(),
         address: place.address().map(|a| a.to_string()).unwrap_or_default(),

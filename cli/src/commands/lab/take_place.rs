@@ -51,8 +51,8 @@ fn outside(args: &RunAsArgs) -> Result<()> {
     let child = command(args.place, args.layout)
         .arg("--inside")
         .current_dir("/")
-        .spawn();
-    let child = child.context("cannot start the weft program in new namespaces")?;
+        .spawn()
+        .context("cannot start the weft program in new namespaces")?;
     tell(&format!("spawned {}", child.id()))
 }
 

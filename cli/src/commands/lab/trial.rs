@@ -147,10 +147,10 @@ fn begin(name: &LabName, layout: Layout) -> Result<Option<Rising>> {
 }
 
 fn listed(layout: Layout) -> String {
-    let hosts = layout
+    let hosts: Vec<_> = layout
         .hosts()
-        .filter_map(|host| Some(format!("{host} {}", host.address()?)));
-    let hosts: Vec<_> = hosts.collect();
+        .filter_map(|host| Some(format!("{host} {}", host.address()?)))
+        .collect();
     match hosts.as_slice() {
         [first, _, _, _, .., last] => format!("{first} to {last}"),
         few => few.join(", "),

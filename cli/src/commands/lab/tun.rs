@@ -27,8 +27,10 @@ fn judge(opened: io::Result<()>) -> Result<()> {
             "{DEVICE} is closed to this user: run as root, or open it with `sudo chmod 0666 {DEVICE}`"
         ),
         Err(error)
-            if error.kind() == ErrorKind::NotFound || { error.raw_os_error() }
-                .is_some_and(|number| NO_DRIVER.contains(&number)) =>
+            if error.kind() == ErrorKind::NotFound
+                || error
+                    .raw_os_error()
+                    .is_some_and(|number| NO_DRIVER.contains(&number)) =>
         {
             bail!(
                 "there is no {DEVICE}: load the driver with `modprobe tun`; in a container, start it with \

@@ -232,8 +232,10 @@ pub(crate) fn report(lab: &Lab, host: Place) -> Result<Report> {
 }
 
 fn reachable(report: &Report) -> usize {
-    let peers = report.router.peers.iter();
-    peers
+    report
+        .router
+        .peers
+        .iter()
         .filter(|peer| peer.reachable != Reach::Unreachable)
         .count()
 }

@@ -24,12 +24,18 @@ pub fn greet(global: &GlobalArgs) {
 /// Waits briefly for the named peers, and returns the outcome for each.
 pub(crate) async fn outcomes(client: &Client, named: &[String]) -> Called<Vec<String>> {
     let report = until(client, ANSWER_TIMEOUT, |router| {
-        let mut asked = router.target_status.iter().filter(|t| is_named(t, named));
-        asked.all(is_settled)
+        router
+            .target_status
+            .iter()
+            .filter(|t| is_named(t, named))
+            .all(is_settled)
     });
     let report = report.await?;
-    let asked = report.router.target_status.iter();
-    let asked = asked.filter(|target| is_named(target, named));
+    let asked = report
+        .router
+        .target_status
+        .iter()
+        .filter(|target| is_named(target, named));
     Ok(asked.map(outcome).collect())
 }
 
@@ -61,11 +67,12 @@ fn words(report: &Report) -> Vec<String> {
     };
     let warnings = report.warnings.iter().filter(|warning| !said(warning));
     let mut words: Vec<String> = warnings.cloned().collect();
-    let connected = router
+    let connected: Vec<&str> = router
         .target_status
         .iter()
-        .filter(|target| target.connected);
-    let connected: Vec<&str> = connected.map(|target| target.target.as_str()).collect();
+        .filter(|target| target.connected)
+        .map(|target| target.target.as_str())
+        .collect();
     let us = &router.nickname;
     if !connected.is_empty() {
         words.push(format!(
@@ -85,8 +92,8 @@ fn words(report: &Report) -> Vec<String> {
 
 /// The command with which another host joins.
 fn invitation(router: &Router) -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname");
-    let host = host.map_or_else(|_| router.nickname.clone(), |name| name.trim().to_owned());
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname")
+        .map_or_else(|_| router.nickname.clone(), |name| name.trim().to_owned());
     let port = match router.port {
         weft_api::types::DEFAULT_PORT => String::new(),
         port => format!(":{port}"),
@@ -121,8 +128,11 @@ fn is_answered(router: &Router) -> bool {
         return targets.iter().all(is_settled);
     }
     // Its version comes by gossip, together with the settings that there may be warnings about.
-    let mut others = router.peers.iter().filter(|peer| peer.name != router.name);
-    others.any(|peer| peer.version.is_some())
+    router
+        .peers
+        .iter()
+        .filter(|peer| peer.name != router.name)
+        .any(|peer| peer.version.is_some())
 }
 
 fn is_settled(target: &TargetStatus) -> bool {

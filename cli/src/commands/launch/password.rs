@@ -13,8 +13,9 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 /// The file cannot be read, or holds no password.
 pub(crate) fn read_password(path: &Path) -> anyhow::Result<Password> {
     let file = path.display();
-    let bytes = fs::read(path).map(Zeroizing::new);
-    let bytes = bytes.with_context(|| format!("cannot read the password file {file}"))?;
+    let bytes = fs::read(path)
+        .map(Zeroizing::new)
+        .with_context(|| format!("cannot read the password file {file}"))?;
     let text = Zeroizing::new(decoded(&bytes));
     let password = Password::from(text.as_str());
     ensure!(!password.0.is_empty(), "the password file {file} is empty");

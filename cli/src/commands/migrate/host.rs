@@ -259,9 +259,12 @@ async fn bring_addresses(client: &Client, report: &Report) {
 /// The largest subnet that Weave Net had given to this host.
 fn own_subnet(report: &Report) -> Option<Cidr> {
     let ipam = report.ipam.as_ref()?;
-    let own = ipam.entries.iter().flatten();
-    let own = own.filter(|entry| entry.peer == report.router.name);
-    let subnets = own.filter_map(|entry| {
+    let own = ipam
+        .entries
+        .iter()
+        .flatten()
+        .filter(|entry| entry.peer == report.router.name);
+    own.filter_map(|entry| {
         let first: IpAddr = entry.token.parse().ok()?;
         let IpAddr::V4(addr) = first else { return None };
         let aligned = addr
@@ -269,8 +272,8 @@ fn own_subnet(report: &Report) -> Option<Cidr> {
             .trailing_zeros()
             .min(entry.size.checked_ilog2()?);
         Cidr::new(first, 32 - u8::try_from(aligned).ok()?).ok()
-    });
-    subnets.min_by_key(|subnet| subnet.prefix())
+    })
+    .min_by_key(|subnet| subnet.prefix())
 }
 
 /// Restores Weave Net's bridge with all containers, and removes weft from this host.

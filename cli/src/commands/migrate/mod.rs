@@ -102,22 +102,22 @@ async fn move_host(caller: &mut Caller, first: &str) -> anyhow::Result<()> {
         Some(_) => first.to_owned(),
         None => format!("{first}:{}", found.report.router.port + PORT_STEP),
     };
-    host::reach(&first).await.with_context(|| {
-        format!(
-            "cannot reach weft on {first}. Has `weft migrate start` been run there, and does its firewall let this host in?"
-        )
-    })?;
+    host::reach(&first)
+        .await
+        .with_context(|| format!("cannot reach weft on {first}. Has `weft migrate start` been run there, and does its firewall let this host in?"))?;
     let peers = found.report.neighbours();
     let record = found.prepare(&peers)?;
     take_over(caller, &found, &record, peers, Some(first)).await
 }
 
 async fn finish_migration(caller: &mut Caller) -> anyhow::Result<()> {
-    let here = caller.client.status().await;
-    let here = here
+    let here = caller
+        .client
+        .status()
+        .await
         .ok()
-        .filter(|report| report.network.bridge == SECOND_BRIDGE);
-    let here = here.context("`weft migrate start` was not run on this host")?;
+        .filter(|report| report.network.bridge == SECOND_BRIDGE)
+        .context("`weft migrate start` was not run on this host")?;
     let found = Found::look().await?;
     let left = found.report.neighbours();
     ensure!(
@@ -146,9 +146,10 @@ async fn take_over(
     let mut notes = vec![format!(
         "weft has taken over from Weave Net on this host, with {} containers{}",
         adopted.containers.len(),
-        match adopted.containers.is_empty() {
-            true => String::new(),
-            false => format!(": {}", adopted.containers.join(", ")),
+        if adopted.containers.is_empty() {
+            String::new()
+        } else {
+            format!(": {}", adopted.containers.join(", "))
         }
     )];
     let left = adopted.left.iter();
@@ -205,14 +206,16 @@ impl Found {
     async fn look() -> anyhow::Result<Self> {
         let weave = WeaveNet::of_host();
         let docker = Docker::open_at(DOCKER_SOCKET.as_ref()).await?;
-        let service = docker.service(&weave.container).await?;
-        let service = service.filter(|service| service.running);
-        let service = service.with_context(|| {
-            format!(
-                "Docker has no running container {}: only what `weave launch` has started can be moved, and Kubernetes' Weave Net not yet",
-                weave.container
-            )
-        })?;
+        let service = docker
+            .service(&weave.container)
+            .await?
+            .filter(|service| service.running)
+            .with_context(|| {
+                format!(
+                    "Docker has no running container {}: only what `weave launch` has started can be moved, and Kubernetes' Weave Net not yet",
+                    weave.container
+                )
+            })?;
         let is_bridge = Path::new("/sys/class/net").join(BRIDGE).join("bridge");
         ensure!(
             is_bridge.is_dir(),

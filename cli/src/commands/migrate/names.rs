@@ -62,10 +62,10 @@ async fn exchange(router: &Client, weave: &WeaveNet) -> anyhow::Result<()> {
         .collect();
 
     let of = |ours: bool| {
-        let names = there
+        there
             .names()
-            .filter(move |name| (name.container == OURS) == ours);
-        names.filter_map(|name| Some((name.hostname.clone(), name.address.parse().ok()?)))
+            .filter(move |name| (name.container == OURS) == ours)
+            .filter_map(|name| Some((name.hostname.clone(), name.address.parse().ok()?)))
     };
     let (told, theirs): (BTreeSet<Record>, BTreeSet<Record>) =
         (of(true).collect(), of(false).collect());

@@ -106,15 +106,19 @@ impl Report {
 
     /// All names that have not been deleted.
     pub(super) fn names(&self) -> impl Iterator<Item = &Name> {
-        let entries = self.dns.iter().flat_map(|dns| dns.entries.iter().flatten());
-        entries.filter(|name| name.tombstone == 0)
+        self.dns
+            .iter()
+            .flat_map(|dns| dns.entries.iter().flatten())
+            .filter(|name| name.tombstone == 0)
     }
 }
 
 /// The IP addresses of these `IP:PORT`, sorted and each once.
 pub(super) fn ips<'a>(endpoints: impl Iterator<Item = &'a String>) -> Vec<String> {
-    let ips = endpoints.filter_map(|endpoint| endpoint.rsplit_once(':'));
-    let ips: BTreeSet<&str> = ips.map(|(ip, _port)| ip).collect();
+    let ips: BTreeSet<&str> = endpoints
+        .filter_map(|endpoint| endpoint.rsplit_once(':'))
+        .map(|(ip, _port)| ip)
+        .collect();
     ips.into_iter().map(str::to_owned).collect()
 }
 
@@ -122,8 +126,10 @@ impl WeaveNet {
     /// The Weave Net router of this host.
     pub(super) fn of_host() -> Self {
         let variable = |name: &str, usual: &str| {
-            let given = std::env::var(name).ok().filter(|value| !value.is_empty());
-            given.unwrap_or_else(|| usual.to_owned())
+            std::env::var(name)
+                .ok()
+                .filter(|value| !value.is_empty())
+                .unwrap_or_else(|| usual.to_owned())
         };
         Self {
             address: variable("WEAVE_HTTP_ADDR", USUAL_ADDRESS),

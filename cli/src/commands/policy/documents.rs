@@ -52,12 +52,19 @@ impl Document {
             bail!("{place}: a list has no field `{key}`: check its indentation");
         }
         let step = Step::Key("items".to_owned());
-        let lines = self.lines.parts.into_iter().find(|(part, _)| *part == step);
-        let mut lines = lines.into_iter().flat_map(|(_, items)| items.parts);
+        let mut lines = self
+            .lines
+            .parts
+            .into_iter()
+            .find(|(part, _)| *part == step)
+            .into_iter()
+            .flat_map(|(_, items)| items.parts);
         let items = self.value.get_mut("items").and_then(Value::as_array_mut);
         for value in items.map(std::mem::take).unwrap_or_default() {
-            let lines = lines.next().map(|(_, lines)| lines);
-            let lines = lines.unwrap_or(Lines::at(self.lines.first));
+            let lines = lines
+                .next()
+                .map(|(_, lines)| lines)
+                .unwrap_or(Lines::at(self.lines.first));
             let file = self.file.clone();
             Self { value, file, lines }.unpack(all)?;
         }

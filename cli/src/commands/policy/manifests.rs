@@ -15,8 +15,8 @@ pub(super) fn policies(documents: &[Document]) -> anyhow::Result<(Vec<Policy>, V
         // They are rejected for their kind.
         manifests.append(&mut skipped);
     }
-    let policies = admit(manifests.iter().map(|manifest| &manifest.value));
-    let policies = policies.map_err(|rejected| refusal(&manifests, &rejected))?;
+    let policies = admit(manifests.iter().map(|manifest| &manifest.value))
+        .map_err(|rejected| refusal(&manifests, &rejected))?;
     let has_kind = |document: &Document| kind(&document.value).is_some();
     if let Some(odd) = manifests.iter().find(|manifest| !has_kind(manifest)) {
         if documents.iter().any(has_kind) {

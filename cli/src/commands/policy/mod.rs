@@ -124,10 +124,10 @@ pub(super) async fn run(caller: &mut Caller, what: PolicyCommand) -> Done {
             let id = name.parse::<PolicyId>().map(|id| id.to_string()).ok();
             let found = all
                 .into_iter()
-                .find(|policy| Some(&policy.name) == id.as_ref());
-            let found = found.with_context(|| {
-                format!("there is no policy {name}: `weft policy list` lists the existing ones")
-            })?;
+                .find(|policy| Some(&policy.name) == id.as_ref())
+                .with_context(|| {
+                    format!("there is no policy {name}: `weft policy list` lists the existing ones")
+                })?;
             Ok(caller.output.json(&found.manifest)?)
         }
         PolicyCommand::Remove { names } => {
@@ -188,8 +188,10 @@ async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> Done {
             let port = args.to.port.clone();
             let request = TestPolicies { from, to, port };
             let TestedPolicies { denied } = caller.client.test_policies(&request).await?;
-            let bypasses = denied.iter().filter_map(|by| bypass(&all, by, &request));
-            let bypasses = bypasses.collect();
+            let bypasses = denied
+                .iter()
+                .filter_map(|by| bypass(&all, by, &request))
+                .collect();
             tested.push(Tested {
                 from,
                 to,
@@ -223,8 +225,11 @@ const SHOWN: usize = 4;
 
 /// Notes on the containers that these policies select, and that have a way round them.
 fn bypass_notes(all: &Bypasses, policies: &[Policy], applied: &[PolicyInfo]) -> Vec<String> {
-    let restricts_egress = policies.iter().filter(|p| p.restricts(Direction::Egress));
-    let restricts_egress: BTreeSet<String> = restricts_egress.map(|p| p.id.to_string()).collect();
+    let restricts_egress: BTreeSet<String> = policies
+        .iter()
+        .filter(|p| p.restricts(Direction::Egress))
+        .map(|p| p.id.to_string())
+        .collect();
     let note = |bypass: &Bypass| {
         let selects = |policy: &&PolicyInfo| {
             bypass
@@ -252,8 +257,8 @@ fn bypass_notes(all: &Bypasses, policies: &[Policy], applied: &[PolicyInfo]) -> 
 pub(crate) fn bypass(all: &Bypasses, by: &DeniedBy, tested: &TestPolicies) -> Option<Bypass> {
     let egress = by.direction == Direction::Egress.label();
     let end = if egress { tested.from } else { tested.to };
-    let mut containers = all.containers.iter();
-    containers
+    all.containers
+        .iter()
         .find(|one| one.addresses.contains(&end))?
         .round(egress)
 }
@@ -324,9 +329,12 @@ pub(crate) fn verdict(denied: &[DeniedBy]) -> String {
     if denied.is_empty() {
         return "allowed".to_owned();
     }
-    let by = denied.iter().map(|by| match by.policies.is_empty() {
-        true => format!("{}: the container's labels are not known yet", by.direction),
-        false => format!("{} of {}", by.direction, by.policies.join(", ")),
+    let by = denied.iter().map(|by| {
+        if by.policies.is_empty() {
+            format!("{}: the container's labels are not known yet", by.direction)
+        } else {
+            format!("{} of {}", by.direction, by.policies.join(", "))
+        }
     });
     format!("denied by {}", joined(by, " and by "))
 }

@@ -67,9 +67,10 @@ pub(crate) async fn setup(args: &SetupDockerArgs, router: &Client) -> anyhow::Re
         undone.notes.extend(still_used(&undone.users));
         return Ok(undone.notes);
     }
-    let resolver = match args.dns {
-        true => Some(resolver(router).await?),
-        false => None,
+    let resolver = if args.dns {
+        Some(resolver(router).await?)
+    } else {
+        None
     };
     let wanted = DaemonSettings {
         runtime: &setup::link(&program)?,
@@ -113,9 +114,10 @@ async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyho
     let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
     let users = setup::users_of_runtime(config, &daemon).await;
     let undo = Undo::plan(config, &resolver, !users.is_empty())?;
-    let told = match undo.write_for_reload()? {
-        true => forgotten(dockerd, &daemon, !users.is_empty()).await,
-        false => Ok(None),
+    let told = if undo.write_for_reload()? {
+        forgotten(dockerd, &daemon, !users.is_empty()).await
+    } else {
+        Ok(None)
     };
     let told = match told {
         Ok(told) => told,

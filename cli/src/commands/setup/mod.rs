@@ -175,6 +175,5 @@ const NOT_SET_UP: &str = "it is not set up";
 
 /// Whether a link points to this program, or to an earlier installation of it.
 fn is_ours(link: &Path) -> bool {
-    let target = fs::read_link(link);
-    target.is_ok_and(|target| target.file_name().is_some_and(|name| name == "weft"))
+    fs::read_link(link).is_ok_and(|target| target.file_name().is_some_and(|name| name == "weft"))
 }

@@ -112,8 +112,7 @@ pub async fn watch(
         let mut seen: Vec<FlowRecord> = Vec::new();
         tokio::select! {
             Some(frame) = frames.next() => {
-                let found = flows.handle(&frame.bytes, Instant::now());
-                let found = found.filter(|(flow, _)| is_wanted(flow, &who, args.port));
+                let found = flows.handle(&frame.bytes, Instant::now()).filter(|(flow, _)| is_wanted(flow, &who, args.port));
                 seen.extend(found.map(|(flow, verdict)| names.seen(&flow, verdict)));
             }
             Some(explained) = reasons.join_next() => seen.extend(explained),
@@ -196,8 +195,10 @@ impl Names {
     }
 
     fn of(&self, addr: IpAddr) -> String {
-        let name = self.0.get(&addr).cloned();
-        name.unwrap_or_else(|| addr.to_string())
+        self.0
+            .get(&addr)
+            .cloned()
+            .unwrap_or_else(|| addr.to_string())
     }
 
     fn seen(&self, flow: &Flow, verdict: Verdict) -> FlowRecord {

@@ -158,8 +158,12 @@ impl<'a> Attachment<'a> {
         }
         // These are not undone, so they wait until nothing can fail any more.
         let fresh = self.obtained.fresh();
-        let held = self.addresses().iter().filter(|cidr| !fresh.contains(cidr));
-        let held: Vec<Cidr> = held.copied().collect();
+        let held: Vec<Cidr> = self
+            .addresses()
+            .iter()
+            .filter(|cidr| !fresh.contains(cidr))
+            .copied()
+            .collect();
         let registered = self.register(&held).await;
         self.take_names(registered)?;
         if self.wanted.network == NetworkKey::Default {
@@ -239,9 +243,11 @@ impl<'a> Attachment<'a> {
         let Ok(found) = self.client.gateway_routes(self.wanted.container).await else {
             return;
         };
-        let routes = found.routes.iter();
-        let routes = routes.map(|route| ((route.to.addr(), route.to.prefix()), route.via));
-        let routes: Vec<_> = routes.collect();
+        let routes: Vec<_> = found
+            .routes
+            .iter()
+            .map(|route| ((route.to.addr(), route.to.prefix()), route.via))
+            .collect();
         if !routes.is_empty() {
             if let Err(error) = gateway_routes::set(self.wanted.ns, &routes).await {
                 let note = format!("the container does not use its gateway yet: {error}");
@@ -341,14 +347,17 @@ impl<'a> Attachment<'a> {
 
     /// The container's existing names, which also apply to an additional address.
     async fn present_names(&self) -> Vec<String> {
-        let report = match self.obtained.held_any() {
-            true => self.client.status().await.ok(),
-            false => None,
+        let report = if self.obtained.held_any() {
+            self.client.status().await.ok()
+        } else {
+            None
         };
         let own = report.iter().flat_map(own_names);
         let its = own.filter(|entry| entry.container == *self.wanted.container);
-        let names = its.map(|entry| entry.name.clone());
-        names.collect::<BTreeSet<_>>().into_iter().collect()
+        its.map(|entry| entry.name.clone())
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect()
     }
 
     /// Rolls back this attachment's changes and nothing else. Every step is attempted even if others fail; anything
@@ -400,8 +409,9 @@ async fn join(
 
 /// The addresses of an interface.
 pub(crate) fn addresses_of(view: &InterfaceView) -> impl Iterator<Item = Cidr> {
-    let addresses = view.addresses.iter();
-    addresses.map(|(addr, prefix)| Cidr::of(*addr, *prefix))
+    view.addresses
+        .iter()
+        .map(|(addr, prefix)| Cidr::of(*addr, *prefix))
 }
 
 /// Addresses with their prefix lengths, as `weft_linux` takes them.
@@ -418,8 +428,10 @@ pub(crate) fn overlap(one: Cidr, other: Cidr) -> bool {
 fn free_subnet(taken: &[Cidr]) -> Cidr {
     let subnet = |n: u8| Cidr::of(Ipv4Addr::new(10, n, 0, 0).into(), 16);
     let free = |subnet: &Cidr| !taken.iter().any(|taken| overlap(*taken, *subnet));
-    let mut subnets = (50..=250).map(subnet);
-    subnets.find(free).unwrap_or_else(|| subnet(50))
+    (50..=250)
+        .map(subnet)
+        .find(free)
+        .unwrap_or_else(|| subnet(50))
 }
 
 /// Waits for the timeout and returns it; without one, waits forever.

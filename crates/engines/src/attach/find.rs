@@ -79,8 +79,9 @@ impl Container {
     /// Whether an id was made for a process of this number, at whatever time it ran.
     pub fn is_of_pid(id: &ContainerId, pid: u32) -> bool {
         let rest = id.as_str().strip_prefix(PID);
-        let number = rest.and_then(|rest| rest.split_once('-')).map(|(n, _)| n);
-        number.is_some_and(|n| n == pid.to_string())
+        rest.and_then(|rest| rest.split_once('-'))
+            .map(|(n, _)| n)
+            .is_some_and(|n| n == pid.to_string())
     }
 }
 
@@ -114,8 +115,8 @@ pub fn ended(id: &ContainerId) -> Option<Ended> {
 }
 
 fn by_pid(pid: u32) -> Result<Container, FindError> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"));
-    let stat = stat.map_err(|_| FindError::NoProcess(pid))?;
+    let stat =
+        fs::read_to_string(format!("/proc/{pid}/stat")).map_err(|_| FindError::NoProcess(pid))?;
     let start = start_time(&stat).ok_or(FindError::NoProcess(pid))?;
     let ns = NetNs::of_pid(pid).map_err(|source| FindError::Open {
         target: format!("process {pid}"),

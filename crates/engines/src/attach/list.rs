@@ -121,19 +121,21 @@ async fn of_holders(report: &Report, docker: Option<&Docker>) -> anyhow::Result<
 fn attached_by_cni(report: &Report) -> Vec<Listed> {
     let mut attached = held(report);
     attached.retain(|id, _| id.as_str().starts_with(CNI_PREFIX));
-    let listed = attached.into_iter().filter_map(|(id, addresses)| {
-        let has = |mac: &&Mac| {
-            addresses
-                .iter()
-                .any(|cidr| mac.addresses.contains(&cidr.addr()))
-        };
-        Some(Listed {
-            container: id.short().to_owned(),
-            mac: report.router.macs.iter().find(has)?.mac,
-            addresses,
+    attached
+        .into_iter()
+        .filter_map(|(id, addresses)| {
+            let has = |mac: &&Mac| {
+                addresses
+                    .iter()
+                    .any(|cidr| mac.addresses.contains(&cidr.addr()))
+            };
+            Some(Listed {
+                container: id.short().to_owned(),
+                mac: report.router.macs.iter().find(has)?.mac,
+                addresses,
+            })
         })
-    });
-    listed.collect()
+        .collect()
 }
 
 /// The host: its bridge has the address made from the router's name.

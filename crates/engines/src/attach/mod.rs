@@ -113,11 +113,13 @@ pub async fn attach(
 /// # Errors
 /// Such a range cannot be created.
 pub async fn make_ranges(client: &Client, addresses: &[AddressSpec]) -> Result<(), CallError> {
-    let subnets = addresses.iter().filter_map(|spec| match spec {
-        AddressSpec::Subnet(subnet) => Some(*subnet),
-        AddressSpec::Exact(_) | AddressSpec::DefaultSubnet => None,
-    });
-    let subnets: Vec<Cidr> = subnets.collect();
+    let subnets: Vec<Cidr> = addresses
+        .iter()
+        .filter_map(|spec| match spec {
+            AddressSpec::Subnet(subnet) => Some(*subnet),
+            AddressSpec::Exact(_) | AddressSpec::DefaultSubnet => None,
+        })
+        .collect();
     if subnets.is_empty() || client.network().await?.pool.is_none() {
         return Ok(());
     }
@@ -346,8 +348,11 @@ mod tests {
             let router = FakeRouter::start();
             let Netns { target, .. } = &container();
             let names = || {
-                let names = router.names().into_iter().map(|(name, _)| name);
-                names.collect::<Vec<_>>()
+                router
+                    .names()
+                    .into_iter()
+                    .map(|(name, _)| name)
+                    .collect::<Vec<_>>()
             };
             let attach_as = async |name: &str| {
                 let done = attach(&router.client, target, &[], &named(Some(name))).await;

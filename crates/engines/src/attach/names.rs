@@ -40,8 +40,11 @@ pub(crate) fn claims(docker: &DockerNames, domain: &str) -> BTreeSet<Claim> {
             name: name.to_owned(),
         })
     };
-    let names = plain(docker, domain).into_iter().filter_map(claim);
-    names.chain(project_service(&docker.labels)).collect()
+    plain(docker, domain)
+        .into_iter()
+        .filter_map(claim)
+        .chain(project_service(&docker.labels))
+        .collect()
 }
 
 /// A container's fully qualified names, whatever project it is in.
@@ -49,8 +52,10 @@ fn plain(docker: &DockerNames, domain: &str) -> Vec<String> {
     let domain = domain.trim_matches('.').to_ascii_lowercase();
     let full = |name: &String| {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
-        let label = name.strip_suffix(&domain).and_then(|n| n.strip_suffix('.'));
-        let label = label.unwrap_or(&name);
+        let label = name
+            .strip_suffix(&domain)
+            .and_then(|n| n.strip_suffix('.'))
+            .unwrap_or(&name);
         format!("{label}.{domain}")
     };
     let in_domain = |host: &&String| {
@@ -73,8 +78,9 @@ fn plain(docker: &DockerNames, domain: &str) -> Vec<String> {
 }
 
 fn is_below(host: &str, domain: &str) -> bool {
-    let label = host.strip_suffix(domain).and_then(|n| n.strip_suffix('.'));
-    label.is_some_and(|label| !label.is_empty())
+    host.strip_suffix(domain)
+        .and_then(|n| n.strip_suffix('.'))
+        .is_some_and(|label| !label.is_empty())
 }
 
 /// Whose names, and which.
@@ -93,8 +99,11 @@ pub struct NameArgs {
 /// # Errors
 /// The container is not found or has nothing to name, or the router refuses. Records added before the failure stay.
 pub async fn add(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
-    let domain = client.network().await?.domain;
-    let domain = domain.context("DNS is switched off on this router")?;
+    let domain = client
+        .network()
+        .await?
+        .domain
+        .context("DNS is switched off on this router")?;
     let (id, docker) = match (find(args).await?, &args.container) {
         (Some(found), Some(target)) if found.ns.is_none() => {
             bail!("{target} is not running: start it, then name it")
@@ -104,8 +113,9 @@ pub async fn add(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
     };
     let own = || docker.map(|names| of_container(&names, &domain));
     let asked = args.name.clone().map(|name| vec![name]);
-    let names = asked.or_else(own);
-    let names = names.context("no name is given: add `--name NAME`")?;
+    let names = asked
+        .or_else(own)
+        .context("no name is given: add `--name NAME`")?;
     let addresses = addresses(client, &id, args).await?;
     let mut added = 0;
     for name in names {

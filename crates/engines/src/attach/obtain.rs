@@ -97,8 +97,11 @@ impl<'a> Obtained<'a> {
     /// Frees the newly obtained addresses, including any that was still being allocated when we stopped waiting. An
     /// address that cannot be freed stays listed under the container's id.
     pub(crate) async fn release(&self) {
-        let held = self.client.addresses(self.id).await;
-        let held = held.unwrap_or_else(|_| self.fresh());
+        let held = self
+            .client
+            .addresses(self.id)
+            .await
+            .unwrap_or_else(|_| self.fresh());
         for cidr in held.iter().filter(|cidr| !self.before.contains(*cidr)) {
             let _ = self.client.free(self.id, cidr.addr()).await;
         }

@@ -21,8 +21,12 @@ impl Selected {
     /// Asks the router, unless the container is not attached yet.
     pub(super) async fn observe(client: &Client, ns: &NetNs) -> Self {
         let views = weft_linux::attach::inspect(ns, IFNAME).await;
-        let addresses = views.iter().flatten().flat_map(|view| &view.addresses);
-        let addresses: Vec<IpAddr> = addresses.map(|(addr, _)| *addr).collect();
+        let addresses: Vec<IpAddr> = views
+            .iter()
+            .flatten()
+            .flat_map(|view| &view.addresses)
+            .map(|(addr, _)| *addr)
+            .collect();
         if addresses.is_empty() {
             return Self::default();
         }
@@ -56,8 +60,11 @@ pub(super) fn lost_labels(
     former: &BTreeMap<String, String>,
     given: &BTreeMap<String, String>,
 ) -> Option<String> {
-    let lost = former.iter().filter(|(k, v)| given.get(*k) != Some(v));
-    let lost: Vec<String> = lost.map(|(key, value)| format!("{key}={value}")).collect();
+    let lost: Vec<String> = former
+        .iter()
+        .filter(|(k, v)| given.get(*k) != Some(v))
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
     (!lost.is_empty() && !is_health_only(given)).then(|| {
         format!(
             "{target} no longer has {}: --label replaces all earlier labels, so repeat those that are to stay",

@@ -40,24 +40,27 @@ pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result
         reflect: config.services,
     };
     make_ranges(client, &addresses).await?;
-    let gateways = match default.gateways.len() == usable_subnets(&default, has_ipv6()).len() {
-        true => default.gateways.clone(),
-        false => Vec::new(),
+    let gateways = if default.gateways.len() == usable_subnets(&default, has_ipv6()).len() {
+        default.gateways.clone()
+    } else {
+        Vec::new()
     };
     let mut attachment = Attachment::begin(client, wanted, held, default).await?;
     let making = async {
         attachment.obtain(&addresses).await?;
         let routes = wanted_routes(config, attachment.addresses());
-        let hosts = match routes.iter().any(|route| route.gw.is_none()) {
-            true => gateways_of(client, config, gateways).await?,
-            false => Vec::new(),
+        let hosts = if routes.iter().any(|route| route.gw.is_none()) {
+            gateways_of(client, config, gateways).await?
+        } else {
+            Vec::new()
         };
         let routes = with_gateways(routes, &hosts);
         if config.services {
             enable_bridge_netfilter(attachment.addresses());
         }
-        let wanted = routes.iter();
-        let wanted = wanted.map(|(dst, via)| ((dst.addr(), dst.prefix()), *via));
+        let wanted = routes
+            .iter()
+            .map(|(dst, via)| ((dst.addr(), dst.prefix()), *via));
         let interface = attachment.make(wanted.collect()).await?;
         let gateways = routes.iter().map(|(_, via)| *via);
         let own = gateways.filter(|via| hosts.iter().any(|host| host.addr() == *via));
@@ -86,8 +89,10 @@ pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result
 }
 
 fn namespace(call: &Call) -> Result<(NetNs, &Path), Failure> {
-    let path = call.netns.as_deref();
-    let path = path.ok_or_else(|| Failure::variable("CNI_NETNS", "is missing"))?;
+    let path = call
+        .netns
+        .as_deref()
+        .ok_or_else(|| Failure::variable("CNI_NETNS", "is missing"))?;
     let ns = NetNs::open(path);
     let ns =
         ns.map_err(|error| Failure::variable("CNI_NETNS", format!("{}: {error}", path.display())));
@@ -106,8 +111,9 @@ async fn gateways_of(
         (true, false) => Masquerade::Everybody,
         (false, _) => Masquerade::Nobody,
     };
-    let exposed = expose(client, &[], None, masquerade).await;
-    exposed.map_err(Failure::attaching)
+    expose(client, &[], None, masquerade)
+        .await
+        .map_err(Failure::attaching)
 }
 
 /// The routes that are wanted, as far as there is a way, each with its gateway.
@@ -194,8 +200,9 @@ pub(super) async fn check(client: &Client, call: &Call) -> Result<(), Failure> {
     let (ns, _) = namespace(call)?;
     let (ifname, links) = (&call.ifname, inspect(&ns, &call.ifname).await);
     let mut links = links.map_err(Failure::attaching)?.into_iter();
-    let link = links.find(|link| link.name == *ifname);
-    let link = link.ok_or_else(|| Failure::changed(format!("the interface {ifname} is gone")))?;
+    let link = links
+        .find(|link| link.name == *ifname)
+        .ok_or_else(|| Failure::changed(format!("the interface {ifname} is gone")))?;
     let has: Vec<Cidr> = addresses_of(&link).collect();
     let held = client.addresses(&call.id).await?;
     if let Some(lost) = held.iter().find(|cidr| !has.contains(cidr)) {

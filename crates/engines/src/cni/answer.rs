@@ -55,8 +55,10 @@ impl Answer {
             ip
         });
         append(&mut result, "ips", ips);
-        let routes = self.routes.iter();
-        let routes = routes.map(|(dst, gw)| json!({ "dst": dst.to_string(), "gw": gw }));
+        let routes = self
+            .routes
+            .iter()
+            .map(|(dst, gw)| json!({ "dst": dst.to_string(), "gw": gw }));
         append(&mut result, "routes", routes);
         if let Some((resolver, domain)) = &self.dns {
             result["dns"] = json!({ "nameservers": [resolver], "search": [domain] });
@@ -67,14 +69,18 @@ impl Answer {
 
     /// The gateway for an address.
     pub(super) fn gateway(&self, of: &Cidr) -> Option<IpAddr> {
-        let mut gateways = self.routes.iter().map(|(_, gateway)| *gateway);
-        gateways.find(|gateway| gateway.is_ipv4() == of.addr().is_ipv4())
+        self.routes
+            .iter()
+            .map(|(_, gateway)| *gateway)
+            .find(|gateway| gateway.is_ipv4() == of.addr().is_ipv4())
     }
 }
 
 fn list(of: &Value, name: &str) -> Vec<Value> {
-    let list = of.get(name).and_then(Value::as_array);
-    list.cloned().unwrap_or_default()
+    of.get(name)
+        .and_then(Value::as_array)
+        .cloned()
+        .unwrap_or_default()
 }
 
 fn append(to: &mut Value, name: &str, more: impl IntoIterator<Item = Value>) {

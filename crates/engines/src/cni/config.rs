@@ -100,8 +100,9 @@ pub(super) struct Attachment {
 }
 
 fn default_socket() -> PathBuf {
-    let socket = env::var_os("WEFT_SOCKET").filter(|socket| !socket.is_empty());
-    socket.map_or_else(|| routes::DEFAULT_SOCKET.into(), PathBuf::from)
+    env::var_os("WEFT_SOCKET")
+        .filter(|socket| !socket.is_empty())
+        .map_or_else(|| routes::DEFAULT_SOCKET.into(), PathBuf::from)
 }
 
 impl Config {
@@ -149,8 +150,12 @@ impl Config {
         call: &Call,
         network: &Network,
     ) -> Result<Vec<AddressSpec>, Failure> {
-        let named = self.runtime_config.ips.iter().chain(&self.args.cni.ips);
-        let named = named.chain(call.args.get("IP"));
+        let named = self
+            .runtime_config
+            .ips
+            .iter()
+            .chain(&self.args.cni.ips)
+            .chain(call.args.get("IP"));
         let mut specs = Vec::new();
         for text in named
             .flat_map(|ips| ips.split(','))
@@ -260,14 +265,16 @@ impl Call {
 }
 
 pub(super) fn variable(name: &'static str) -> Result<String, Failure> {
-    let value = env::var(name).ok().filter(|value| !value.is_empty());
-    value.ok_or_else(|| Failure::variable(name, "is missing"))
+    env::var(name)
+        .ok()
+        .filter(|value| !value.is_empty())
+        .ok_or_else(|| Failure::variable(name, "is missing"))
 }
 
 /// `IgnoreUnknown=1;K8S_POD_NAME=web`
 fn arguments(text: &str) -> BTreeMap<String, String> {
-    let pairs = text.split(';').filter_map(|pair| pair.split_once('='));
-    pairs
+    text.split(';')
+        .filter_map(|pair| pair.split_once('='))
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect()
 }

@@ -86,8 +86,9 @@ pub(super) async fn free_leftovers(client: &Client) {
         .flatten()
         .flatten()
     {
-        let id = fs::read_to_string(entry.path()).ok();
-        let id = id.and_then(|id| ContainerId::new(id).ok());
+        let id = fs::read_to_string(entry.path())
+            .ok()
+            .and_then(|id| ContainerId::new(id).ok());
         let freed = match &id {
             Some(id) => free(client, id).await,
             None => true,

@@ -86,9 +86,10 @@ impl From<AttachError> for Failure {
 
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
-        let mut failure = match error.is_absence() {
-            true => Self::later(&error),
-            false => Self::attaching(&error),
+        let mut failure = if error.is_absence() {
+            Self::later(&error)
+        } else {
+            Self::attaching(&error)
         };
         failure.details = error.hint().unwrap_or_default().to_owned();
         failure

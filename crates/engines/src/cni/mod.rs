@@ -57,8 +57,9 @@ pub fn run() -> ExitCode {
 /// The version an answer is to have: that of the question, if it can be read at all.
 fn version_of(text: &str) -> String {
     let question = serde_json::from_str::<serde_json::Value>(text).ok();
-    let version = question.and_then(|q| Some(q.get("cniVersion")?.as_str()?.to_owned()));
-    version.unwrap_or_else(|| "1.0.0".to_owned())
+    question
+        .and_then(|q| Some(q.get("cniVersion")?.as_str()?.to_owned()))
+        .unwrap_or_else(|| "1.0.0".to_owned())
 }
 
 async fn answer_to(text: &str) -> Result<String, Failure> {

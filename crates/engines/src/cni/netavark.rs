@@ -105,15 +105,19 @@ fn create(text: &str) -> anyhow::Result<Value> {
 
 /// Rejects options for podman's own networks, which would otherwise appear to have been applied.
 fn refuse_unknown(network: &Value) -> anyhow::Result<()> {
-    let options = network["options"].as_object().into_iter().flatten();
-    let options = options.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
+    let options = network["options"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
     let options = NetworkOptions::read(options)?;
     if let Some(name) = &options.name {
         NetworkKey::typed(name).map_err(|error| anyhow!("weft: -o weft.network: {error}"))?;
     }
     let given = |list: &str, key: &str| {
-        let list = network[list].as_array();
-        list.is_some_and(|list| list.iter().any(|one| !one[key].is_null()))
+        network[list]
+            .as_array()
+            .is_some_and(|list| list.iter().any(|one| !one[key].is_null()))
     };
     let unknown = [
         ("--gateway", given("subnets", "gateway")),
@@ -188,8 +192,11 @@ impl Question {
         let network = options
             .as_ref()
             .and_then(|options| options.get("weft.network"));
-        let subnets = subnets.iter().flatten().map(|subnet| &subnet.subnet);
-        let subnets: Vec<_> = subnets.collect();
+        let subnets: Vec<_> = subnets
+            .iter()
+            .flatten()
+            .map(|subnet| &subnet.subnet)
+            .collect();
         let aliases = self.network_options.aliases.clone().unwrap_or_default();
         json!({
             "cniVersion": "1.0.0",

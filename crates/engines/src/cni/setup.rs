@@ -50,8 +50,9 @@ pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
 
 /// Whether the `portmap` plugin, which provides host ports, is installed.
 pub fn has_portmap(bin: &Path) -> bool {
-    let mut dirs = [bin, Path::new(DEBIAN_BIN_DIR)].into_iter();
-    dirs.any(|dir| dir.join("portmap").exists())
+    [bin, Path::new(DEBIAN_BIN_DIR)]
+        .into_iter()
+        .any(|dir| dir.join("portmap").exists())
 }
 
 /// Takes the network away from a node. The plugin stays: engines call it for each pod that ends.

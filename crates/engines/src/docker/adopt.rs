@@ -46,8 +46,11 @@ pub async fn adopt(router: &Client, docker: &Docker) -> Result<Adopted, DockerEr
         let Some(container) = Container::of_id(&id, Some(docker)).await else {
             continue;
         };
-        let name = container.docker.as_ref().map(|docker| docker.name.clone());
-        let name = name.unwrap_or_else(|| id.short().to_owned());
+        let name = container
+            .docker
+            .as_ref()
+            .map(|docker| docker.name.clone())
+            .unwrap_or_else(|| id.short().to_owned());
         let done = adopt_one(router, &name, &container).await;
         adopted.note(name, done);
     }

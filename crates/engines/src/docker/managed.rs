@@ -115,8 +115,9 @@ fn loader(libraries: &BTreeSet<PathBuf>) -> Option<String> {
     let names = libraries
         .iter()
         .filter_map(|path| path.file_name()?.to_str());
-    let found = { names }.find(|name| name.starts_with("ld-"));
-    found.map(|name| format!("/lib/{name}"))
+    names
+        .find(|name| name.starts_with("ld-"))
+        .map(|name| format!("/lib/{name}"))
 }
 
 /// What Docker is told of the plugin.
@@ -162,8 +163,8 @@ fn config(router: &Path, loader: Option<&str>) -> Value {
 fn mount(router: &Path) -> (PathBuf, PathBuf) {
     let rest = ["/run", "/var/run"]
         .iter()
-        .find_map(|run| router.strip_prefix(run).ok());
-    let rest = rest.filter(|rest| rest.components().all(|c| matches!(c, Component::Normal(_))));
+        .find_map(|run| router.strip_prefix(run).ok())
+        .filter(|rest| rest.components().all(|c| matches!(c, Component::Normal(_))));
     if let Some(rest) = rest {
         return ("/run".into(), Path::new(MOUNTED).join(rest));
     }

@@ -122,8 +122,8 @@ impl Call<'_> {
             .uri(&self.target)
             .header(HOST, "docker")
             .header(CONTENT_TYPE, self.content_type)
-            .body(full(self.body.clone()));
-        let request = request.map_err(|error| self.failed(error))?;
+            .body(full(self.body.clone()))
+            .map_err(|error| self.failed(error))?;
         let response = self.daemon.send(request).await?;
         let status = response.status();
         // 304 is for starting a container that runs, and for stopping one that does not.
@@ -149,8 +149,11 @@ impl Call<'_> {
     }
 
     async fn next_chunk(&self, body: &mut Incoming) -> Result<Option<Bytes>, DaemonError> {
-        let frame = body.frame().await.transpose();
-        let frame = frame.map_err(|error| self.daemon.broke_off(error))?;
+        let frame = body
+            .frame()
+            .await
+            .transpose()
+            .map_err(|error| self.daemon.broke_off(error))?;
         Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 

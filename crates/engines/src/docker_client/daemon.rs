@@ -52,8 +52,9 @@ impl DaemonError {
 impl Daemon {
     /// Opens a connection.
     pub(crate) async fn connect(&self) -> Result<UnixStream, DaemonError> {
-        let connected = UnixStream::connect(&self.0).await;
-        connected.map_err(|error| DaemonError::Failed(unreachable(self, &error)))
+        UnixStream::connect(&self.0)
+            .await
+            .map_err(|error| DaemonError::Failed(unreachable(self, &error)))
     }
 
     /// Sends a request and waits for the head of the answer. Dropping the answer ends the connection.

@@ -185,8 +185,10 @@ impl Docker {
     /// Ids of all running containers.
     pub async fn running(&self) -> Result<Vec<ContainerId>, DockerError> {
         let all: Vec<ContainerSummary> = self.get("/containers/json").read().await?;
-        let ids = all.into_iter().filter_map(|summary| summary.id);
-        ids.map(|id| Ok(ContainerId::new(id)?)).collect()
+        all.into_iter()
+            .filter_map(|summary| summary.id)
+            .map(|id| Ok(ContainerId::new(id)?))
+            .collect()
     }
 
     /// All containers, whether they run or not.

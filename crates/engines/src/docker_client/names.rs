@@ -66,8 +66,9 @@ pub(crate) fn aliases_at(
     endpoint: String,
     aliases: Vec<String>,
 ) -> impl Iterator<Item = (String, String)> {
-    let aliases = aliases.into_iter();
-    aliases.map(move |alias| (endpoint.clone(), alias))
+    aliases
+        .into_iter()
+        .map(move |alias| (endpoint.clone(), alias))
 }
 
 /// Whether Docker made a name up from a container's id, or there is none.
@@ -92,8 +93,13 @@ fn services(labels: &BTreeMap<String, String>) -> Vec<String> {
     // `docker stack deploy shop` calls the service `web` of its file `shop_web`.
     let stack = labels.get(STACK).map(|stack| format!("{stack}_"));
     let in_stack = of_swarm.and_then(|name| name.strip_prefix(&stack?));
-    let services = of_compose.into_iter().chain(of_swarm).map(String::as_str);
-    services.chain(in_stack).map(str::to_owned).collect()
+    of_compose
+        .into_iter()
+        .chain(of_swarm)
+        .map(String::as_str)
+        .chain(in_stack)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// The labels compose and a swarm put the name of a service in.

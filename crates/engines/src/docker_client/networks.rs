@@ -90,8 +90,9 @@ impl Docker {
         let mut found = Vec::new();
         for network in self.networks(driver).await? {
             let listed = self.list("network", &network.id).await?;
-            let names = listed.iter().filter_map(|listed| listed.names.first());
-            let mut names: Vec<_> = names
+            let mut names: Vec<_> = listed
+                .iter()
+                .filter_map(|listed| listed.names.first())
                 .map(|name| name.trim_start_matches('/').to_owned())
                 .collect();
             names.sort();

@@ -23,7 +23,7 @@ impl DockerError {
         };
         let [begin, ..] = OUR_WORDS;
         let is_ours = |at: usize| at == 0 || message[..at].ends_with(BEFORE_OURS);
-        let by_plugin = { message.match_indices(begin) }.any(|(at, _)| is_ours(at));
+        let by_plugin = message.match_indices(begin).any(|(at, _)| is_ours(at));
         let without_plugin = OUR_WORDS[1..].iter().any(|words| message.contains(words));
         !by_plugin && !without_plugin
     }

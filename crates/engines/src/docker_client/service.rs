@@ -30,8 +30,8 @@ impl Service {
             .variables
             .iter()
             .filter_map(|pair| pair.split_once('='));
-        let found = pairs.find(|(known, _)| *known == name);
-        found
+        pairs
+            .find(|(known, _)| *known == name)
             .map(|(_, value)| value)
             .filter(|value| !value.is_empty())
     }

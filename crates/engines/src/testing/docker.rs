@@ -116,8 +116,10 @@ async fn list(
     let network = filters["network"][0].as_str();
     let status = filters["status"][0].as_str();
     let wanted = |container: &&Value| {
-        let ends = container["NetworkSettings"]["Networks"].as_object();
-        let mut ends = ends.into_iter().flat_map(|ends| ends.values());
+        let mut ends = container["NetworkSettings"]["Networks"]
+            .as_object()
+            .into_iter()
+            .flat_map(|ends| ends.values());
         network.is_none_or(|network| ends.any(|end| end["NetworkID"] == network))
             && status.is_none_or(|status| container["State"] == status)
     };

@@ -207,8 +207,13 @@ async fn status(State(books): State<Shared>) -> Response {
 }
 
 async fn held(State(books): State<Shared>, Path(id): Path<ContainerId>) -> Json<Addresses> {
-    let cidrs = books.lock().unwrap().held.get(&id).cloned();
-    let cidrs = cidrs.unwrap_or_default();
+    let cidrs = books
+        .lock()
+        .unwrap()
+        .held
+        .get(&id)
+        .cloned()
+        .unwrap_or_default();
     Json(Addresses { cidrs })
 }
 

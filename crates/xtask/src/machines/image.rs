@@ -121,8 +121,11 @@ fn pack(root: &Path, image: &Image) -> Result<(), String> {
             let file = path.file_name().unwrap_or_default();
             file.to_string_lossy().starts_with(name)
         };
-        let from = boot.flatten().map(|entry| entry.path()).find(is_it);
-        let from = from.ok_or_else(|| format!("there is no {name} in the image"))?;
+        let from = boot
+            .flatten()
+            .map(|entry| entry.path())
+            .find(is_it)
+            .ok_or_else(|| format!("there is no {name} in the image"))?;
         fs::copy(&from, to).map_err(failed_at(to))?;
     }
     let new = image.disk.with_extension("new");

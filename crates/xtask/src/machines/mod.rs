@@ -35,14 +35,13 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if options.images {
         return image::make(&options.suites);
     }
-    let (program, least) = match options.short {
-        true => {
-            // With any test comes the program, as all tests have it: nothing is compiled twice.
-            cargo("build", "test --workspace --locked --no-run --test tidy").run()?;
-            (built("debug/weft")?, LEAST / 4.0)
-        }
+    let (program, least) = if options.short {
+        // With any test comes the program, as all tests have it: nothing is compiled twice.
+        cargo("build", "test --workspace --locked --no-run --test tidy").run()?;
+        (built("debug/weft")?, LEAST / 4.0)
+    } else {
         // The static one runs on releases older than this machine's, too.
-        false => (package::program()?, LEAST),
+        (package::program()?, LEAST)
     };
     let lan = Lan::new()?;
     let mut site = Site::new(&lan, &options.suites, &program, least)?;
@@ -208,8 +207,10 @@ struct Site<'a> {
 impl<'a> Site<'a> {
     fn new(lan: &'a Lan, suites: &[&str], weft: &Path, least: f64) -> Result<Self, String> {
         image::make(suites)?;
-        let machines = suites.iter().enumerate();
-        let machines = machines.map(|(at, suite)| Machine::new(lan, at + 1, suite));
+        let machines = suites
+            .iter()
+            .enumerate()
+            .map(|(at, suite)| Machine::new(lan, at + 1, suite));
         let mut site = Self {
             machines: machines.collect::<Result<_, _>>()?,
             readme: Readme::read()?,

@@ -17,15 +17,16 @@ impl Readme {
 
     /// The block that has these words.
     pub(super) fn commands(&self, with: &str) -> Result<&String, String> {
-        let found = self.0.iter().find(|block| block.contains(with));
-        found.ok_or_else(|| format!("README.md has no commands with `{with}`"))
+        self.0
+            .iter()
+            .find(|block| block.contains(with))
+            .ok_or_else(|| format!("README.md has no commands with `{with}`"))
     }
 }
 
 /// What stands between lines of three backticks.
 fn blocks(text: &str) -> Vec<String> {
-    let parts = text.split("\n```");
-    parts
+    text.split("\n```")
         .skip(1)
         .step_by(2)
         .filter_map(|block| Some(format!("{}\n", block.split_once('\n')?.1)))

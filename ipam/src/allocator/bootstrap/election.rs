@@ -94,8 +94,10 @@ impl Election {
         quorum: usize,
     ) -> Option<Decree> {
         let counts = self.proposer.handle_accepted(from, ballot);
-        let chosen = self.proposer.chosen(|accepted| accepted.len() >= quorum);
-        chosen.filter(|_| counts).cloned()
+        self.proposer
+            .chosen(|accepted| accepted.len() >= quorum)
+            .filter(|_| counts)
+            .cloned()
     }
 
     /// Proposes a decree once there are enough promises; returns it if our own vote chooses it.
@@ -110,8 +112,10 @@ impl Election {
         let (ballot, promises) = self.proposer.promises(
             participants.quorum,
             |promises| {
-                let mut asked = participants.reachable.difference(abstained);
-                asked.all(|peer| promises.contains_key(peer))
+                participants
+                    .reachable
+                    .difference(abstained)
+                    .all(|peer| promises.contains_key(peer))
             },
             now,
         )?;

@@ -138,12 +138,11 @@ impl Allocator {
 
     /// The decisions that we voted for or oppose, and whose outcome we do not know.
     pub(crate) fn decisions_under_way(&self) -> impl Iterator<Item = &Decision> {
-        let opposed = self
-            .renewals
+        self.renewals
             .opposed
             .iter()
-            .map(|opposed| &opposed.decision);
-        opposed.chain(self.takeover.accepted())
+            .map(|opposed| &opposed.decision)
+            .chain(self.takeover.accepted())
     }
 
     /// Records a renewal; returns whether the peer should report the addresses it has in use.
@@ -191,10 +190,12 @@ impl Allocator {
 
     /// The addresses that peers had in use when they last told us.
     pub(crate) fn used_by(&self, peers: &BTreeSet<PeerName>) -> BTreeSet<Addr> {
-        let records = peers
+        peers
             .iter()
-            .filter_map(|peer| self.renewals.by_peer.get(peer));
-        records.flat_map(|record| &record.used).copied().collect()
+            .filter_map(|peer| self.renewals.by_peer.get(peer))
+            .flat_map(|record| &record.used)
+            .copied()
+            .collect()
     }
 
     /// A peer that can become an elector: it owns something, is within reach, and has renewed its lease all
@@ -204,20 +205,25 @@ impl Allocator {
         let owners = ring.owners();
         let uptime = self.clock.uptime(now);
         let probation = self.config.times.probation;
-        let candidates = self.renewals.by_peer.iter().filter(|(peer, record)| {
-            let lasting = uptime.saturating_sub(record.first) >= probation
-                && uptime.saturating_sub(record.last) < probation;
-            let able = self.is_live(**peer) && owners.contains_key(*peer);
-            record.willing && lasting && able && !electors.contains(*peer)
-        });
-        candidates.map(|(peer, _)| *peer).next()
+        self.renewals
+            .by_peer
+            .iter()
+            .filter(|(peer, record)| {
+                let lasting = uptime.saturating_sub(record.first) >= probation
+                    && uptime.saturating_sub(record.last) < probation;
+                let able = self.is_live(**peer) && owners.contains_key(*peer);
+                record.willing && lasting && able && !electors.contains(*peer)
+            })
+            .map(|(peer, _)| *peer)
+            .next()
     }
 
     /// When the next peer out of reach will have been silent for long enough to be taken over.
     pub(crate) fn next_silence(&self, ring: &Ring, now: Instant) -> Option<Instant> {
         let missing = self.missing(ring).into_iter();
-        let left = missing.map(|peer| self.until_takeover(peer, now));
-        left.filter(|left| !left.is_zero())
+        missing
+            .map(|peer| self.until_takeover(peer, now))
+            .filter(|left| !left.is_zero())
             .min()
             .map(|left| now + left)
     }

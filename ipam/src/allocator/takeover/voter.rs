@@ -48,8 +48,10 @@ impl Allocator {
         if wrong && self.opposing(decision, now) < age {
             return false;
         }
-        let mut taken = decision.taken.iter();
-        taken.all(|peer| self.silence(*peer, now) >= age)
+        decision
+            .taken
+            .iter()
+            .all(|peer| self.silence(*peer, now) >= age)
     }
 
     /// How long we have withheld our vote, because a peer to be taken over came back during the vote or had granted one

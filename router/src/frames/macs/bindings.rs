@@ -93,8 +93,10 @@ impl Bindings {
             Network::from_bytes([0; 3]),
             MacAddr::from_bytes([0; 6]),
         );
-        let keys = self.addresses.range(first..).map(|(key, _)| *key);
-        let keys: Vec<_> = keys
+        let keys: Vec<_> = self
+            .addresses
+            .range(first..)
+            .map(|(key, _)| *key)
             .take_while(|(location, ..)| *location == gone)
             .collect();
         for (location, network, mac) in &keys {
@@ -110,14 +112,20 @@ impl Bindings {
         mac: MacAddr,
         location: Location,
     ) -> impl Iterator<Item = IpAddr> {
-        let addresses = self.addresses.get(&(location, network, mac));
-        addresses.into_iter().flatten().copied()
+        self.addresses
+            .get(&(location, network, mac))
+            .into_iter()
+            .flatten()
+            .copied()
     }
 
     /// All who have an address in a network.
     pub fn holders(&self, network: Network, addr: IpAddr) -> impl Iterator<Item = Holder> {
-        let holders = self.holders.get(&(network, addr));
-        holders.into_iter().flatten().copied()
+        self.holders
+            .get(&(network, addr))
+            .into_iter()
+            .flatten()
+            .copied()
     }
 
     /// The table as it is now, for the threads.
@@ -279,8 +287,8 @@ mod tests {
             "::",
             "::1",
             "ff02::1",
-        ];
-        let odd = odd.map(|addr| addr.parse().unwrap());
+        ]
+        .map(|addr| addr.parse().unwrap());
         assert_eq!(table.bind(NET, mac(1), at(1), &odd), odd.len());
         let many: Vec<_> = (0..=MAX_ADDRESSES_PER_LOCATION).map(ip).collect();
         assert_eq!(table.bind(NET, mac(1), at(1), &many), 1);

@@ -229,9 +229,12 @@ impl MacTable {
     /// Removes all MACs and claims of `peer`; returns their new locations, in order.
     pub fn remove_peer(&mut self, peer: PeerName) -> Vec<Placed> {
         let gone = Location::Peer(peer);
-        let said = self.claims.iter();
-        let said = said.filter(|(_, claims)| claims.contains_key(&gone));
-        let said: Vec<Key> = said.map(|(key, _)| *key).collect();
+        let said: Vec<Key> = self
+            .claims
+            .iter()
+            .filter(|(_, claims)| claims.contains_key(&gone))
+            .map(|(key, _)| *key)
+            .collect();
         let mut placed: BTreeMap<Key, Option<Location>> = said
             .into_iter()
             .filter_map(|(network, mac)| self.withdraw(network, mac, gone))
@@ -240,8 +243,8 @@ impl MacTable {
         for key in self.keys_of(|_, place, _| place.location == gone) {
             placed.insert(key, self.leave(key));
         }
-        let placed = placed.into_iter();
         placed
+            .into_iter()
             .map(|((network, mac), at)| (network, mac, at))
             .collect()
     }
@@ -255,13 +258,13 @@ impl MacTable {
                 *last_seen = now;
             }
         }
-        let old = self.keys_of(|key, place, seen| {
+        self.keys_of(|key, place, seen| {
             now.saturating_duration_since(seen) >= MAX_AGE
                 && self.claim_of(key, place.location).is_none()
-        });
-        old.into_iter()
-            .map(|key| (key.0, key.1, self.leave(key)))
-            .collect()
+        })
+        .into_iter()
+        .map(|key| (key.0, key.1, self.leave(key)))
+        .collect()
     }
 
     /// Whether `mac` was registered where it is, so that no frame moves it.
@@ -309,8 +312,9 @@ impl MacTable {
 
     fn registered_at(&self, key: Key) -> impl Iterator<Item = Location> {
         let claims = self.claims.get(&key).into_iter().flatten();
-        let registered = claims.filter(|(_, kind)| **kind == Kind::Registered);
-        registered.map(|(location, _)| *location)
+        claims
+            .filter(|(_, kind)| **kind == Kind::Registered)
+            .map(|(location, _)| *location)
     }
 
     /// Where a MAC is by what is claimed, if nothing counts more than that it was, or is said to be,
@@ -327,11 +331,15 @@ impl MacTable {
     }
 
     fn keys_of(&self, wanted: impl Fn(Key, &Place, Instant) -> bool) -> Vec<Key> {
-        let entries = self.last_seen.iter().filter(|(key, last_seen)| {
-            let place = self.places.get(key);
-            place.is_some_and(|place| wanted(**key, place, **last_seen))
-        });
-        entries.map(|(key, _)| *key).collect()
+        self.last_seen
+            .iter()
+            .filter(|(key, last_seen)| {
+                self.places
+                    .get(key)
+                    .is_some_and(|place| wanted(**key, place, **last_seen))
+            })
+            .map(|(key, _)| *key)
+            .collect()
     }
 
     /// Takes a MAC from where it was only seen; it goes where it is said to be, if anywhere.

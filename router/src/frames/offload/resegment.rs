@@ -139,9 +139,10 @@ impl BulkFlows {
 
     /// How many frames may overtake a super-frame that begins with this sequence number.
     fn patience(&self, sequence: Option<u32>) -> u8 {
-        match self.0.contains(&sequence) {
-            true => PATIENCE,
-            false => 0,
+        if self.0.contains(&sequence) {
+            PATIENCE
+        } else {
+            0
         }
     }
 }

@@ -72,8 +72,9 @@ impl SendSession {
             receiver: self.receiver,
             counter: Counter(counter),
         };
-        let sealed = self.key.seal(header, datagram);
-        sealed.map_err(|_| DropReason::MalformedFrame)
+        self.key
+            .seal(header, datagram)
+            .map_err(|_| DropReason::MalformedFrame)
     }
 
     /// Whether the key has sealed so many packets that it is to be replaced.
@@ -132,8 +133,10 @@ impl RecvSession {
             return Err(DropReason::SessionExpired);
         }
         self.window.check(counter)?;
-        let message = self.key.open(header, sealed);
-        let message = message.map_err(|_| DropReason::Forged)?;
+        let message = self
+            .key
+            .open(header, sealed)
+            .map_err(|_| DropReason::Forged)?;
         self.window.mark(counter)?;
         Ok(message)
     }
@@ -235,8 +238,11 @@ mod tests {
                     scope.spawn(move || (0..500).map(|_| seal()).collect::<Vec<_>>())
                 })
                 .collect();
-            let counters = workers.into_iter().map(|worker| worker.join().unwrap());
-            counters.collect::<Vec<_>>().concat()
+            workers
+                .into_iter()
+                .map(|worker| worker.join().unwrap())
+                .collect::<Vec<_>>()
+                .concat()
         });
         let different: BTreeSet<_> = counters.into_iter().collect();
         assert_eq!(different.len(), 2000);

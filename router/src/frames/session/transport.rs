@@ -56,8 +56,9 @@ impl Key {
         *tag_room = match self {
             Self::Scheduled(key) => {
                 let nonce = Nonce::assume_unique_for_key(nonce(header.counter));
-                let tag = key.seal_in_place_separate_tag(nonce, Aad::from(&*head), message);
-                let tag = tag.map_err(|_| Unsealable)?;
+                let tag = key
+                    .seal_in_place_separate_tag(nonce, Aad::from(&*head), message)
+                    .map_err(|_| Unsealable)?;
                 tag.as_ref().try_into().map_err(|_| Unsealable)?
             }
             Self::Aegis(key) => {
@@ -80,20 +81,25 @@ impl Key {
         match self {
             Self::Scheduled(key) => {
                 let nonce = Nonce::assume_unique_for_key(nonce(header.counter));
-                let opened = key.open_in_place(nonce, Aad::from(&head), sealed);
-                opened.map(|message| &*message).map_err(|_| Unsealable)
+                key.open_in_place(nonce, Aad::from(&head), sealed)
+                    .map(|message| &*message)
+                    .map_err(|_| Unsealable)
             }
             Self::Aegis(key) => {
                 let (message, tag) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(Unsealable)?;
                 let cipher = Aegis256::<TAG_LEN>::new(key, &nonce(header.counter));
-                let opened = cipher.decrypt_in_place(message, tag, &head);
-                opened.map(|()| &*message).map_err(|_| Unsealable)
+                cipher
+                    .decrypt_in_place(message, tag, &head)
+                    .map(|()| &*message)
+                    .map_err(|_| Unsealable)
             }
             Self::AegisX2(key) => {
                 let (message, tag) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(Unsealable)?;
                 let cipher = Aegis256X2::<TAG_LEN>::new(key, &nonce(header.counter));
-                let opened = cipher.decrypt_in_place(message, tag, &head);
-                opened.map(|()| &*message).map_err(|_| Unsealable)
+                cipher
+                    .decrypt_in_place(message, tag, &head)
+                    .map(|()| &*message)
+                    .map_err(|_| Unsealable)
             }
         }
     }

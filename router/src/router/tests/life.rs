@@ -40,8 +40,10 @@ fn frames_wait_for_the_barrier() {
 fn all_are_told_of_a_connection_once_it_is_established_or_a_second_old() {
     let told = |net: &Net| {
         let links = net.nodes[0].router.published_links(|_| Some(6783));
-        let states = links.into_values().map(|link| link.state.established);
-        states.collect::<Vec<_>>()
+        links
+            .into_values()
+            .map(|link| link.state.established)
+            .collect::<Vec<_>>()
     };
     let changes = |net: &Net| net.count(0, |event| matches!(event, Event::LinksChanged));
 

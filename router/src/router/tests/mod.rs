@@ -14,12 +14,11 @@ use crate::neighbours::link::Up;
 impl Router {
     /// The invariants of `mod.rs`.
     fn check(&self) {
-        let up = self
+        let up: BTreeMap<_, _> = self
             .conns
             .links
             .iter()
-            .filter(|(_, link)| link.up().is_some());
-        let up: BTreeMap<_, _> = up
+            .filter(|(_, link)| link.up().is_some())
             .map(|(conn, link)| (link.peer().unwrap().0, *conn))
             .collect();
         assert_eq!(up, self.conns.peers);

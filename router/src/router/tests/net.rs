@@ -323,10 +323,11 @@ impl Net {
     fn next_time(&self) -> Option<Instant> {
         let queued = self.queue.keys().next().map(|(at, _)| *at);
         let alive = self.nodes.iter().filter(|node| node.alive);
-        let timers = alive
+        alive
             .filter_map(|node| node.router.poll_timeout())
-            .map(|(at, _)| at);
-        timers.chain(queued).min()
+            .map(|(at, _)| at)
+            .chain(queued)
+            .min()
     }
 
     fn step(&mut self) {
@@ -420,8 +421,10 @@ impl Net {
                 }
             }
             Event::Close { conn } => {
-                let other = self.pipes.remove(&(n, conn));
-                let other = other.filter(|(to, _)| !self.is_cut(n, *to));
+                let other = self
+                    .pipes
+                    .remove(&(n, conn))
+                    .filter(|(to, _)| !self.is_cut(n, *to));
                 if let Some((to, conn)) = other.filter(|other| self.pipes.remove(other).is_some()) {
                     self.deliver(to, Delivery::Closed(conn));
                 }
@@ -565,8 +568,7 @@ impl Net {
         let from = self.nodes[n].addr.ip();
         let to = self.nodes.iter().position(|to| to.addr.ip() == addr);
         let open = |to: &usize| {
-            let mut admitted = self.nodes[*to].admitted.values();
-            admitted.any(|host| from == *host)
+            self.nodes[*to].admitted.values().any(|host| from == *host)
                 && !self.is_cut(n, *to)
                 && !self.vxlan_shut.contains(to)
         };

@@ -212,8 +212,11 @@ fn a_neighbour_that_floods_is_held_to_its_allowance() {
     net.run_secs(1);
     let router = &net.nodes[0].router;
     assert!(router.relayed_dropped() > 0);
-    let held = router.conns.links.values();
-    let held = held.filter(|link| matches!(link.origin, Origin::Relayed { .. }));
+    let held = router
+        .conns
+        .links
+        .values()
+        .filter(|link| matches!(link.origin, Origin::Relayed { .. }));
     assert_eq!(held.count(), 8);
     net.run_secs(20);
     assert_eq!(net.nodes[0].router.conns.links.values().count(), 1);

@@ -58,14 +58,15 @@ impl Scope<'_> {
             return self.nodes(&block.otherwise);
         }
         let items = match (block.kind, value) {
-            (Kind::Range, Value::Array(items)) => {
-                let numbered = items.into_iter().enumerate();
-                numbered.map(|(at, item)| (at.into(), item)).collect()
-            }
-            (Kind::Range, Value::Object(fields)) => {
-                let fields = fields.into_iter();
-                fields.map(|(name, item)| (name.into(), item)).collect()
-            }
+            (Kind::Range, Value::Array(items)) => items
+                .into_iter()
+                .enumerate()
+                .map(|(at, item)| (at.into(), item))
+                .collect(),
+            (Kind::Range, Value::Object(fields)) => fields
+                .into_iter()
+                .map(|(name, item)| (name.into(), item))
+                .collect(),
             (Kind::Range, _) => return Err(wrong(&block.over, "this is not a list")),
             (Kind::If | Kind::With, value) => vec![(Value::Null, value)],
         };
@@ -95,8 +96,10 @@ impl Scope<'_> {
             let (first, arguments) = command
                 .split_first()
                 .ok_or_else(|| wrong(pipeline, "nothing is said"))?;
-            let arguments = arguments.iter().map(|term| self.term(term, pipeline));
-            let mut arguments = arguments.collect::<Result<Vec<_>, _>>()?;
+            let mut arguments = arguments
+                .iter()
+                .map(|term| self.term(term, pipeline))
+                .collect::<Result<Vec<_>, _>>()?;
             arguments.extend(before.take());
             before = Some(match first {
                 Term::Function(name) => {
@@ -124,8 +127,8 @@ impl Scope<'_> {
             Start::Here => self.here.last().cloned().unwrap_or_default(),
             Start::Variable(name) => {
                 let mut known = self.variables.iter().rev();
-                let found = known.find(|(known, _)| known == name);
-                found
+                known
+                    .find(|(known, _)| known == name)
                     .map(|(_, value)| value.clone())
                     .ok_or_else(|| wrong(whole, "there is no such variable"))?
             }
@@ -259,8 +262,12 @@ fn formatted(format: &str, values: &[Value]) -> String {
         }
         let flags: String = from_fn(|| chars.next_if(|c| "-+# 0".contains(*c))).collect();
         let width: String = from_fn(|| chars.next_if(|c| matches!(c, '0'..='9' | '.'))).collect();
-        let width = width.split('.').next().and_then(|w| w.parse().ok());
-        let width = width.unwrap_or(0).min(MAX_WIDTH);
+        let width = width
+            .split('.')
+            .next()
+            .and_then(|w| w.parse().ok())
+            .unwrap_or(0)
+            .min(MAX_WIDTH);
         let text = match chars.next() {
             Some('%') => {
                 out.push('%');

@@ -313,8 +313,10 @@ fn word(word: &str) -> Term {
 }
 
 fn steps(path: &str) -> Vec<String> {
-    let steps = path.split('.').filter(|step| !step.is_empty());
-    steps.map(str::to_owned).collect()
+    path.split('.')
+        .filter(|step| !step.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 #[derive(Debug, PartialEq)]

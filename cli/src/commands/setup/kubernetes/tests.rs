@@ -14,16 +14,17 @@ use crate::commands::setup::{SetupArgs, SetupCommand};
 const MANIFEST: &str = include_str!("../../../../../dist/kubernetes.yaml");
 
 fn objects() -> Vec<Value> {
-    let documents = documents::parse("kubernetes.yaml", MANIFEST).unwrap();
-    documents
+    documents::parse("kubernetes.yaml", MANIFEST)
+        .unwrap()
         .into_iter()
         .map(|document| document.value)
         .collect()
 }
 
 fn object(kind: &str) -> Value {
-    let objects = objects();
-    let mut objects = objects.into_iter().filter(|object| object["kind"] == kind);
+    let mut objects = objects()
+        .into_iter()
+        .filter(|object| object["kind"] == kind);
     let object = objects.next().unwrap();
     assert!(objects.next().is_none(), "there are two of {kind}");
     object
@@ -35,8 +36,10 @@ fn pod() -> Value {
 
 fn container(name: &str) -> Value {
     let containers = pod()["containers"].take();
-    let mut containers = containers.as_array().unwrap().iter();
     containers
+        .as_array()
+        .unwrap()
+        .iter()
         .find(|container| container["name"] == name)
         .unwrap()
         .clone()
@@ -62,8 +65,10 @@ fn the_router_understands_all_it_is_told() {
     for variable in router["env"].as_array().unwrap() {
         let name = variable["name"].as_str().unwrap();
         let reads = |arg: &&Arg| arg.get_env().is_some_and(|env| env == name);
-        let arg = command.get_arguments().find(reads);
-        let arg = arg.unwrap_or_else(|| panic!("no option reads {name}"));
+        let arg = command
+            .get_arguments()
+            .find(reads)
+            .unwrap_or_else(|| panic!("no option reads {name}"));
         let flag = format!("--{}", arg.get_long().unwrap());
         match variable["value"].as_str() {
             Some(value) if arg.get_action().takes_values() => words.push(format!("{flag}={value}")),

@@ -16,13 +16,14 @@ impl Plugin {
     /// body is JSON, or empty.
     pub async fn answer(&self, path: &str, body: &[u8]) -> Answer {
         let call = path.trim_start_matches('/');
-        let done = timeout(self.time_limit, self.dispatch(call, body)).await;
-        let done = done.unwrap_or_else(|_| {
-            Err(PluginError::Slow {
-                call: call.to_owned(),
-                limit: self.time_limit,
-            })
-        });
+        let done = timeout(self.time_limit, self.dispatch(call, body))
+            .await
+            .unwrap_or_else(|_| {
+                Err(PluginError::Slow {
+                    call: call.to_owned(),
+                    limit: self.time_limit,
+                })
+            });
         if let Err(PluginError::Slow { .. } | PluginError::NoAddress { .. }) = done {
             self.silent.store(true, Ordering::Relaxed);
         }

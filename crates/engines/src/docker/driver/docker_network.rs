@@ -66,8 +66,7 @@ impl Candidate {
 /// Creates the network of this name if it is missing, and removes surplus ones.
 pub(super) async fn put_right(docker: &Docker, router: &Client, name: &str) -> anyhow::Result<()> {
     let mut subnets = router.network().await?.default_subnets();
-    let subnet = subnets.find(|subnet| subnet.addr().is_ipv4());
-    let subnet = subnet.context(
+    let subnet = subnets.find(|subnet| subnet.addr().is_ipv4()).context(
         "no range of IPv4 addresses is set (--ipalloc-range), and this network needs one",
     )?;
     let wanted = subnet.to_string();
@@ -141,8 +140,9 @@ pub async fn remove_docker_network(name: &str, socket: &Path) -> anyhow::Result<
         }
         Ok(())
     };
-    let removed = timeout(REMOVING, remove).await;
-    removed.with_context(|| format!("Docker does not answer within {REMOVING:?}"))?
+    timeout(REMOVING, remove)
+        .await
+        .with_context(|| format!("Docker does not answer within {REMOVING:?}"))?
 }
 
 #[cfg(test)]
@@ -159,8 +159,12 @@ mod tests {
 
     fn ids(docker: &FakeDocker) -> Vec<String> {
         let contents = docker.contents();
-        let ids = contents.networks.iter().map(|network| &network["Id"]);
-        ids.map(|id| id.as_str().unwrap().to_owned()).collect()
+        contents
+            .networks
+            .iter()
+            .map(|network| &network["Id"])
+            .map(|id| id.as_str().unwrap().to_owned())
+            .collect()
     }
 
     #[tokio::test]

@@ -80,8 +80,9 @@ impl Plugin {
     async fn network_of(&self, network: &str) -> Result<UsedNetwork, PluginError> {
         let router = self.router().await?;
         let used = router.networks_of(&user(network, self.role)?).await?;
-        let first = used.into_iter().next();
-        first.ok_or_else(|| PluginError::UnknownNetwork(network.to_owned()))
+        used.into_iter()
+            .next()
+            .ok_or_else(|| PluginError::UnknownNetwork(network.to_owned()))
     }
 
     pub(super) async fn create_endpoint(
@@ -108,9 +109,10 @@ impl Plugin {
         ends.make(&network.bridge, network.mtu, mac, &addresses)
             .await?;
         // Only what dockerd left to us.
-        let interface = match asked.interface.mac_address.is_empty() {
-            true => json!({ "MacAddress": mac.to_string() }),
-            false => json!({}),
+        let interface = if asked.interface.mac_address.is_empty() {
+            json!({ "MacAddress": mac.to_string() })
+        } else {
+            json!({})
         };
         Ok(json!({ "Interface": interface }))
     }
@@ -119,8 +121,10 @@ impl Plugin {
     /// the default route and the published ports.
     pub(super) async fn join(&self, asked: &OfEndpoint) -> Result<Value, PluginError> {
         let ends = Ends::of(&asked.endpoint)?;
-        let joined = ends.join(&asked.sandbox).await?;
-        let joined = joined.ok_or_else(|| PluginError::NoEndpoint(asked.endpoint.clone()))?;
+        let joined = ends
+            .join(&asked.sandbox)
+            .await?
+            .ok_or_else(|| PluginError::NoEndpoint(asked.endpoint.clone()))?;
         let (on_weft, addresses) = joined;
         let others = interfaces(&asked.sandbox).await;
         refuse_same_subnet(&others, &addresses)?;
@@ -178,8 +182,8 @@ fn on_link(network: Ipv4Addr, prefix: u8) -> Value {
 
 /// The id under which the router knows an endpoint's interface.
 fn holder(endpoint: &str) -> Result<ContainerId, PluginError> {
-    let id = ContainerId::new(format!("{ENDPOINT_PREFIX}{endpoint}"));
-    id.map_err(|_| PluginError::Endpoint(endpoint.to_owned()))
+    ContainerId::new(format!("{ENDPOINT_PREFIX}{endpoint}"))
+        .map_err(|_| PluginError::Endpoint(endpoint.to_owned()))
 }
 
 /// What the endpoint's interface will be like.

@@ -34,9 +34,11 @@ impl Plugin {
             "" => self.choose_subnet(space, asked.v6).await?,
             text => text.parse().map_err(anyhow::Error::from)?,
         };
-        let range = Some(asked.sub_pool.as_str()).filter(|text| !text.is_empty());
-        let range = range.map(str::parse).transpose();
-        let range = range.map_err(anyhow::Error::from)?;
+        let range = Some(asked.sub_pool.as_str())
+            .filter(|text| !text.is_empty())
+            .map(str::parse)
+            .transpose()
+            .map_err(anyhow::Error::from)?;
         let pool = Pool::new(space, subnet, range, getrandom::u32()?)?;
         let pool_id = pool.to_string();
         self.begin_making(&pool_id);
@@ -175,11 +177,13 @@ impl Plugin {
     async fn default_subnet(&self, v6: bool) -> Result<Cidr, PluginError> {
         let network = self.router().await?.network().await?;
         let mut subnets = network.default_subnets();
-        let subnet = subnets.find(|subnet| subnet.addr().is_ipv6() == v6);
-        subnet.ok_or(match v6 {
-            true => PluginError::NoPool6,
-            false => PluginError::NoPool,
-        })
+        subnets
+            .find(|subnet| subnet.addr().is_ipv6() == v6)
+            .ok_or(if v6 {
+                PluginError::NoPool6
+            } else {
+                PluginError::NoPool
+            })
     }
 
     fn begin_making(&self, pool_id: &str) {
@@ -191,12 +195,11 @@ impl Plugin {
 
     /// Whether a network with such a pool is just being made.
     fn is_being_made(&self, which: impl Fn(&Pool) -> bool) -> bool {
-        let fresh = self.fresh.lock();
-        fresh.is_ok_and(|fresh| {
-            let mut fresh = fresh
+        self.fresh.lock().is_ok_and(|fresh| {
+            fresh
                 .iter()
-                .filter(|(_, since)| since.elapsed() < CREATE_TIMEOUT);
-            fresh.any(|(id, _)| id.parse().is_ok_and(|pool| which(&pool)))
+                .filter(|(_, since)| since.elapsed() < CREATE_TIMEOUT)
+                .any(|(id, _)| id.parse().is_ok_and(|pool| which(&pool)))
         })
     }
 
@@ -268,8 +271,7 @@ fn chosen(text: &str) -> Result<Option<IpAddr>, PluginError> {
     if addr.is_empty() {
         return Ok(None);
     }
-    let parsed = addr.parse();
-    parsed
+    addr.parse()
         .map(Some)
         .map_err(|_| PluginError::Address(text.to_owned()))
 }

@@ -111,8 +111,9 @@ impl Plugin {
         }
         let kept = self.kept_addresses.docker_is_away().await || {
             let report = router.status().await?;
-            let mut pools = report.all_pools();
-            pools.any(|pool| pool.fenced && pool.range.contains(addr))
+            report
+                .all_pools()
+                .any(|pool| pool.fenced && pool.range.contains(addr))
         };
         if kept {
             info!(%addr, "Docker released the address; it is kept for a container that restarts");

@@ -42,8 +42,9 @@ pub(super) async fn look(
         }
         there.insert(id);
     }
-    let gone = known.into_iter();
-    let gone = gone.filter(|id| id.as_str().starts_with(USER_PREFIX) && !there.contains(id));
+    let gone = known
+        .into_iter()
+        .filter(|id| id.as_str().starts_with(USER_PREFIX) && !there.contains(id));
     let mut left = BTreeSet::new();
     for id in gone {
         if !missing.contains(&id) {
@@ -66,8 +67,11 @@ async fn register_network(
 ) -> Result<(), PluginError> {
     let options = network.options.iter();
     let options = NetworkOptions::read(options.map(|(name, value)| (&**name, &**value)))?;
-    let subnets = network.ipam.config.iter();
-    let subnets = subnets.filter_map(|config| config.subnet.as_deref()?.parse::<Cidr>().ok());
+    let subnets = network
+        .ipam
+        .config
+        .iter()
+        .filter_map(|config| config.subnet.as_deref()?.parse::<Cidr>().ok());
     // As dockerd told of them when it made the network: those of IPv4 first.
     let first = subnets.min_by_key(|subnet| subnet.addr().is_ipv6());
     let key = options.key(first, default)?;
@@ -99,7 +103,8 @@ mod tests {
         let missing = look(&docker.open().await, &router.client, &BTreeSet::new()).await;
         assert!(missing.unwrap().is_empty());
         let users = router.books().users.clone();
-        let known: Vec<_> = { users.keys() }
+        let known: Vec<_> = users
+            .keys()
             .map(|(user, key)| format!("{user} {key}"))
             .collect();
         assert_eq!(known, ["docker-network:a subnet:10.50.0.0/16"]);

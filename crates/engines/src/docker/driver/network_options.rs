@@ -65,8 +65,11 @@ impl NetworkOptions {
 
     /// As they come in a call: one level down.
     pub(super) fn of_call(options: &Options) -> Result<Self, PluginError> {
-        let generic = options.get("com.docker.network.generic");
-        let generic = generic.and_then(Value::as_object).into_iter().flatten();
+        let generic = options
+            .get("com.docker.network.generic")
+            .and_then(Value::as_object)
+            .into_iter()
+            .flatten();
         Self::read(generic.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?))))
     }
 

@@ -48,8 +48,10 @@ pub(crate) struct RequestAddress {
 impl RequestAddress {
     /// Whether the address is for the network's gateway and not for a container.
     pub(crate) fn is_gateway(&self) -> bool {
-        let kind = self.options.get("RequestAddressType");
-        kind.and_then(Value::as_str) == Some("com.docker.network.gateway")
+        self.options
+            .get("RequestAddressType")
+            .and_then(Value::as_str)
+            == Some("com.docker.network.gateway")
     }
 }
 

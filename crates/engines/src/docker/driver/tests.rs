@@ -127,7 +127,7 @@ async fn look(
 ) -> BTreeSet<(ContainerId, IpAddr)> {
     let report = dockerd.0.router.status().await.unwrap();
     let used = addresses_in_use().await.unwrap();
-    { free_unused(&dockerd.0, &report, &used, suspects) }
+    free_unused(&dockerd.0, &report, &used, suspects)
         .await
         .unwrap()
 }
@@ -499,8 +499,9 @@ async fn a_router_that_hangs_never_hangs_dockerd() {
         ("NetworkDriver.CreateNetwork", network(), "took longer"),
         ("NetworkDriver.CreateEndpoint", join(), "took longer"),
     ] {
-        let said = timeout(Duration::from_secs(3), dockerd().refused(call, body)).await;
-        let said = said.unwrap_or_else(|_| panic!("{call} hangs"));
+        let said = timeout(Duration::from_secs(3), dockerd().refused(call, body))
+            .await
+            .unwrap_or_else(|_| panic!("{call} hangs"));
         assert!(said.contains(why), "{call}: {said}");
     }
     // The calls that follow do not wait as long again.

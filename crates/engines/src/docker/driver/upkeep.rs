@@ -92,7 +92,9 @@ impl Upkeep<'_> {
             Ok(docker) => Arc::new(docker),
             Err(error) => return error.into(),
         };
-        { &self.plugin.kept_addresses }.see(Daemon::There(Arc::clone(&docker)));
+        self.plugin
+            .kept_addresses
+            .see(Daemon::There(Arc::clone(&docker)));
         // What was suspected before may have come back since.
         self.unknown.clear();
         self.suspects.clear();
@@ -200,8 +202,9 @@ pub(super) async fn free_unused(
     let mut left = BTreeSet::new();
     // If no other address is available, a container may need to reclaim this one.
     let pools = report.all_pools().filter(|pool| !pool.fenced);
-    let held = pools.flat_map(|pool| &pool.holders);
-    let held = held.map(|held| (held.container.clone(), held.cidr.addr()));
+    let held = pools
+        .flat_map(|pool| &pool.holders)
+        .map(|held| (held.container.clone(), held.cidr.addr()));
     for (id, addr) in held.filter(|(id, addr)| is_endpoints(id) && !used.contains(addr)) {
         if !suspects.contains(&(id.clone(), addr)) || !plugin.kept_addresses.begin(&id) {
             left.insert((id, addr));

@@ -27,8 +27,11 @@ impl Proxy {
         request: Request<Incoming>,
     ) -> Result<Response<Body>, ProxyError> {
         let (parts, body) = request.into_parts();
-        let body = Limited::new(body, MAX_BODY).collect().await;
-        let body = body.map_err(|_| ProxyError::TooLong)?.to_bytes();
+        let body = Limited::new(body, MAX_BODY)
+            .collect()
+            .await
+            .map_err(|_| ProxyError::TooLong)?
+            .to_bytes();
         let Some(mut container) = Container::parse(&body) else {
             return self.pass(with_body(&parts, body.to_vec())).await;
         };
@@ -104,7 +107,7 @@ impl Proxy {
         }
         if let (Some(names), Some(domain)) = (&options.host_names, &network.domain) {
             let parts = query.unwrap_or_default().split('&');
-            let name = { parts }.find_map(|part| part.strip_prefix("name="));
+            let name = parts.find_map(|part| part.strip_prefix("name="));
             let domain = domain.trim_end_matches('.');
             let made = names.of(name.unwrap_or_default(), container.find("Labels"), domain);
             container.set_host_name(made.as_deref(), domain);
@@ -123,8 +126,9 @@ impl Proxy {
         // Without a router it has Docker's alone.
         let report = self.router.status().await;
         let show = |found: &mut Value| {
-            let id = found["Id"].as_str();
-            let id = id.and_then(|id| ContainerId::new(id).ok());
+            let id = found["Id"]
+                .as_str()
+                .and_then(|id| ContainerId::new(id).ok());
             if let (Some(id), Ok(report)) = (id, report) {
                 if let Some(held) = report.holders().find(|holder| holder.container == id) {
                     let mut macs = report.router.macs.iter();
@@ -284,8 +288,11 @@ impl Container {
 
     /// Sets a variable that the caller did not set.
     fn add_variable(&mut self, name: &str, value: &str) {
-        let env = self.find("Env").and_then(Value::as_array);
-        let mut env = env.cloned().unwrap_or_default();
+        let mut env = self
+            .find("Env")
+            .and_then(Value::as_array)
+            .cloned()
+            .unwrap_or_default();
         let sets = |entry: &Value| {
             let entry = entry.as_str().unwrap_or_default();
             entry.split('=').next() == Some(name)
@@ -376,8 +383,10 @@ impl Container {
 
 /// The key as it is written there, if it is; the last one counts, as for Go.
 fn written(map: &Map<String, Value>, key: &str) -> String {
-    let found = map.keys().rfind(|k| k.eq_ignore_ascii_case(key));
-    found.map_or(key, String::as_str).to_owned()
+    map.keys()
+        .rfind(|k| k.eq_ignore_ascii_case(key))
+        .map_or(key, String::as_str)
+        .to_owned()
 }
 
 fn find<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {

@@ -86,8 +86,7 @@ impl TlsFiles {
         settings: impl FnOnce(Option<&Path>) -> Value,
     ) -> anyhow::Result<Option<Self>> {
         let pid = fs::read_to_string(DOCKERD_PID).unwrap_or_default();
-        let line = fs::read_to_string(format!("/proc/{}/cmdline", pid.trim()));
-        let line = line
+        let line = fs::read_to_string(format!("/proc/{}/cmdline", pid.trim()))
             .ok()
             .filter(|_| !pid.trim().is_empty())
             .unwrap_or_default();
@@ -98,11 +97,12 @@ impl TlsFiles {
 
     fn of(words: &[&str], config: &Value) -> anyhow::Result<Option<Self>> {
         let settings = config.as_object().into_iter().flatten();
-        let as_flags = settings.map(|(key, value)| match value.as_str() {
-            Some(text) => format!("--{key}={text}"),
-            None => format!("--{key}={value}"),
-        });
-        let as_flags: Vec<String> = as_flags.collect();
+        let as_flags: Vec<String> = settings
+            .map(|(key, value)| match value.as_str() {
+                Some(text) => format!("--{key}={text}"),
+                None => format!("--{key}={value}"),
+            })
+            .collect();
         let mut words = words.to_vec();
         words.extend(as_flags.iter().map(String::as_str));
         let (files, verifies) = (Self::among(&words), is_on("--tlsverify", &words));
@@ -130,14 +130,18 @@ impl TlsFiles {
 fn value_of(flag: &str, words: &[&str]) -> Option<PathBuf> {
     let mut rest = words.iter();
     let found = rest.find_map(|word| word.strip_prefix(flag))?;
-    let value = found.strip_prefix('=').or_else(|| rest.next().copied());
-    value.map(PathBuf::from)
+    found
+        .strip_prefix('=')
+        .or_else(|| rest.next().copied())
+        .map(PathBuf::from)
 }
 
 /// Whether a switch is on, in any way that Go's flags allow.
 fn is_on(flag: &str, words: &[&str]) -> bool {
-    let mut values = words.iter().filter_map(|word| word.strip_prefix(flag));
-    values.any(|value| matches!(value, "" | "=1" | "=t" | "=T" | "=true" | "=True" | "=TRUE"))
+    words
+        .iter()
+        .filter_map(|word| word.strip_prefix(flag))
+        .any(|value| matches!(value, "" | "=1" | "=t" | "=T" | "=true" | "=True" | "=TRUE"))
 }
 
 impl FromStr for Endpoint {
@@ -209,8 +213,7 @@ fn server(files: &TlsFiles) -> anyhow::Result<ServerConfig> {
         read.map_err(wrong(file))
     };
     let chain = certificates(&files.certificate)?;
-    let key = PrivateKeyDer::from_pem_file(&files.key);
-    let key = key.map_err(wrong(&files.key))?;
+    let key = PrivateKeyDer::from_pem_file(&files.key).map_err(wrong(&files.key))?;
     #[expect(deprecated, reason = "as above")]
     let provider = Arc::new(default_provider());
     let config = ServerConfig::builder_with_provider(provider.clone())
@@ -228,8 +231,9 @@ fn server(files: &TlsFiles) -> anyhow::Result<ServerConfig> {
             config.with_client_cert_verifier(verifier.map_err(wrong(file))?)
         }
     };
-    let config = config.with_single_cert(chain, key);
-    config.map_err(wrong(&files.certificate))
+    config
+        .with_single_cert(chain, key)
+        .map_err(wrong(&files.certificate))
 }
 
 #[cfg(test)]

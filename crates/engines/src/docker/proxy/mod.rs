@@ -293,8 +293,9 @@ impl Call {
 
 fn is_version(segment: &str) -> bool {
     let digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
-    let number = segment.strip_prefix('v');
-    number.is_some_and(|number| number.split('.').all(digits))
+    segment
+        .strip_prefix('v')
+        .is_some_and(|number| number.split('.').all(digits))
 }
 
 /// Bytes both ways until both ends have ended.
@@ -329,8 +330,10 @@ pub const RUNTIME: &str = "weft";
 /// dockerd has not.
 pub fn socket_beside(router: &Path) -> PathBuf {
     let usual = Path::new(routes::DEFAULT_SOCKET);
-    let plain = router.strip_prefix("/var").ok();
-    let plain = plain.map_or_else(|| router.to_owned(), |rest| Path::new("/").join(rest));
+    let plain = router
+        .strip_prefix("/var")
+        .ok()
+        .map_or_else(|| router.to_owned(), |rest| Path::new("/").join(rest));
     if plain == usual {
         return usual.with_file_name("docker.sock");
     }

@@ -142,8 +142,9 @@ pub fn is_other(socket: &Path, arguments: &[OsString]) -> bool {
 }
 
 fn has_other_arguments(socket: &Path, arguments: &[OsString]) -> bool {
-    let line = holder(socket).and_then(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok());
-    let line = line.unwrap_or_default();
+    let line = holder(socket)
+        .and_then(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok())
+        .unwrap_or_default();
     let words: Vec<&[u8]> = line
         .strip_suffix(b"\0")
         .unwrap_or(&line)
@@ -177,10 +178,9 @@ fn holder(socket: &Path) -> Option<Pid> {
 /// The process number in a lock's file, if one was written yet; none if it is no lock of ours.
 fn noted(lock: &Path) -> Option<Option<i32>> {
     let mut text = String::new();
-    let open = File::open(lock).ok().filter(|file| {
-        let kind = file.metadata();
-        kind.is_ok_and(|kind| kind.is_file())
-    });
+    let open = File::open(lock)
+        .ok()
+        .filter(|file| file.metadata().is_ok_and(|kind| kind.is_file()));
     open?.take(32).read_to_string(&mut text).ok()?;
     match text.trim() {
         "" => Some(None),

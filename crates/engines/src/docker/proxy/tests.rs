@@ -84,8 +84,10 @@ async fn answer<R: Fn(&str, &str) -> String>(mut stream: UnixStream, log: Asked,
         text.push_str(std::str::from_utf8(&buffer[..n]).unwrap());
         if let Some((head, body)) = text.split_once("\r\n\r\n") {
             let lower = head.to_ascii_lowercase();
-            let length = lower.split("content-length: ").nth(1);
-            let length = length.and_then(|l| l.lines().next()?.parse().ok());
+            let length = lower
+                .split("content-length: ")
+                .nth(1)
+                .and_then(|l| l.lines().next()?.parse().ok());
             let chunked = lower.contains("chunked") && !body.ends_with("0\r\n\r\n");
             if body.len() >= length.unwrap_or(0) && !chunked {
                 break (head.to_owned(), body.to_owned());
@@ -217,9 +219,12 @@ async fn containers_that_are_not_ours_are_created_as_asked_whatever_the_router_d
 
 #[tokio::test]
 async fn a_container_on_one_of_the_plugins_networks_gets_the_resolver_if_there_is_one() {
-    let mut scene = Scene::start(|head, _| match head.starts_with("GET /networks/shop ") {
-        true => says("200 OK", &json!({ "Driver": "weft2:latest" })),
-        false => says("201 Created", &json!({ "Id": "x" })),
+    let mut scene = Scene::start(|head, _| {
+        if head.starts_with("GET /networks/shop ") {
+            says("200 OK", &json!({ "Driver": "weft2:latest" }))
+        } else {
+            says("201 Created", &json!({ "Id": "x" }))
+        }
     });
     let asked = json!({ "HostConfig": { "NetworkMode": "shop" } });
     let named = json!({ "HostConfig": {
@@ -236,12 +241,15 @@ async fn a_container_on_one_of_the_plugins_networks_gets_the_resolver_if_there_i
 
 #[tokio::test]
 async fn a_daemon_that_does_not_know_the_runtime_is_asked_again_without() {
-    let scene = Scene::start(|_, body| match body.contains("\"weft\"") {
-        true => says(
-            "400 Bad Request",
-            &json!({ "message": "Unknown runtime specified weft" }),
-        ),
-        false => says("201 Created", &json!({ "Id": "x", "Warnings": null })),
+    let scene = Scene::start(|_, body| {
+        if body.contains("\"weft\"") {
+            says(
+                "400 Bad Request",
+                &json!({ "message": "Unknown runtime specified weft" }),
+            )
+        } else {
+            says("201 Created", &json!({ "Id": "x", "Warnings": null }))
+        }
     });
     let said = scene.create(&json!({ "Image": "bb:1" })).await;
     assert!(said.starts_with("HTTP/1.1 201"), "{said}");

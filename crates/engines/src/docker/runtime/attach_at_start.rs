@@ -92,8 +92,10 @@ pub(super) fn before_start(bundle: &Path, id: &str) {
     let Ok(addresses) = fs::read_to_string(bundle.join(ADDRESSES)) else {
         return;
     };
-    let addresses = addresses.split(' ').filter_map(|word| word.parse().ok());
-    let addresses: Vec<_> = addresses.collect();
+    let addresses: Vec<_> = addresses
+        .split(' ')
+        .filter_map(|word| word.parse().ok())
+        .collect();
     if let Ok(bundle) = Bundle::open(bundle) {
         if let Some(record) = Record::of(Some(&bundle), id) {
             name_itself(&bundle, &record, &addresses);
@@ -116,8 +118,10 @@ async fn on_plugin_network(
     }
     let known = client.network_users().await?;
     let is_known = |network: &DockerNetwork| {
-        let mut ids = known.iter().map(|user| user.as_str().rsplit(':').next());
-        ids.any(|id| id == Some(&network.id))
+        known
+            .iter()
+            .map(|user| user.as_str().rsplit(':').next())
+            .any(|id| id == Some(&network.id))
     };
     Ok(networks.iter().any(is_known) || has_our_driver(networks).await)
 }

@@ -92,8 +92,10 @@ impl Bundle {
         let mut hooks = take_object(&mut self.config, "hooks");
         for (stage, what) in [("createRuntime", ATTACH), ("poststop", FREE)] {
             // Go writes `null` for an empty list.
-            let list = hooks.remove(stage);
-            let mut list = list.and_then(|l| l.as_array().cloned()).unwrap_or_default();
+            let mut list = hooks
+                .remove(stage)
+                .and_then(|l| l.as_array().cloned())
+                .unwrap_or_default();
             list.push(hook(what));
             hooks.insert(stage.to_owned(), Value::Array(list));
         }
@@ -101,8 +103,11 @@ impl Bundle {
     }
 
     fn list(&self, outer: &str, inner: &str) -> &[Value] {
-        let inner = self.config.get(outer).and_then(|part| part.get(inner));
-        inner.and_then(Value::as_array).map_or(&[], Vec::as_slice)
+        self.config
+            .get(outer)
+            .and_then(|part| part.get(inner))
+            .and_then(Value::as_array)
+            .map_or(&[], Vec::as_slice)
     }
 
     /// Writes it back atomically.
@@ -156,8 +161,9 @@ pub(crate) fn wanted_network<'a>(
 /// Parses the value of `WEFT_NETWORK`; empty or unset means the default network.
 pub(crate) fn network(wanted: Option<&str>) -> anyhow::Result<NetworkKey> {
     let wanted = wanted.filter(|text| !text.is_empty());
-    let key = wanted.map_or(Ok(NetworkKey::Default), NetworkKey::typed);
-    key.map_err(|error| anyhow!("WEFT_NETWORK: {error}"))
+    wanted
+        .map_or(Ok(NetworkKey::Default), NetworkKey::typed)
+        .map_err(|error| anyhow!("WEFT_NETWORK: {error}"))
 }
 
 /// Parses the value of `WEFT_CIDR`; empty or unset means an address in the default subnet.

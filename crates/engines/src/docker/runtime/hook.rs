@@ -70,9 +70,10 @@ fn state() -> anyhow::Result<State> {
 }
 
 async fn attach(client: &Client, state: State) -> anyhow::Result<()> {
-    let timeout = match late::is_router_near(client.socket()) {
-        true => ABSENCE,
-        false => Duration::ZERO,
+    let timeout = if late::is_router_near(client.socket()) {
+        ABSENCE
+    } else {
+        Duration::ZERO
     };
     match attach_container(client, &state, timeout).await {
         Err(absent) if is_absence(&absent) => {
@@ -91,7 +92,9 @@ async fn free(client: &Client, state: State) -> anyhow::Result<()> {
     let record = Record::of(bundle.as_ref(), &state.id);
     let container = ContainerId::new(&state.id)?;
     let domain = client.network().await?.domain;
-    let of_engine = { record.as_ref().zip(domain) }
+    let of_engine = record
+        .as_ref()
+        .zip(domain)
         .map(|(record, domain)| of_container(&record.names, &domain));
     let names = SuspendNames {
         of_engine: of_engine.unwrap_or_default(),

@@ -36,16 +36,23 @@ impl Note {
 
 /// Whether a container waits for the router of this socket.
 pub fn is_any_left(router: &Path) -> bool {
-    let mut notes = fs::read_dir(folder(router)).into_iter().flatten().flatten();
-    notes.any(|note| !is_unfinished(&note.file_name()))
+    fs::read_dir(folder(router))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(|note| !is_unfinished(&note.file_name()))
 }
 
 /// Whether there is anything of weft beside its socket: if not, no router will come back within seconds.
 pub(super) fn is_router_near(router: &Path) -> bool {
     let own = folder(router);
-    let beside = router.parent().and_then(|dir| fs::read_dir(dir).ok());
-    let mut beside = beside.into_iter().flatten().flatten();
-    beside.any(|entry| entry.path() != own)
+    router
+        .parent()
+        .and_then(|dir| fs::read_dir(dir).ok())
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(|entry| entry.path() != own)
 }
 
 /// Has the next router attach a container.
@@ -89,9 +96,10 @@ pub(super) async fn attach_all(client: &Client) {
     loop {
         let notes = futures_util::stream::iter(notes(router));
         let tried = notes.map(|note| async {
-            let done = match note.holds() {
-                true => attach_container(client, &note.state, Duration::ZERO).await,
-                false => Ok(()),
+            let done = if note.holds() {
+                attach_container(client, &note.state, Duration::ZERO).await
+            } else {
+                Ok(())
             };
             // The failure may be because the container ended.
             (

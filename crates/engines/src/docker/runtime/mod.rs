@@ -94,17 +94,17 @@ fn runc() -> anyhow::Result<PathBuf> {
         return Ok(PathBuf::from(runc));
     }
     let path = env::var_os("PATH").unwrap_or_default();
-    let own = fs::metadata("/proc/self/exe").ok();
-    let own = own.map(|own| (own.dev(), own.ino()));
+    let own = fs::metadata("/proc/self/exe")
+        .ok()
+        .map(|own| (own.dev(), own.ino()));
     find_runc(&path, own).context(NO_RUNC)
 }
 
 fn find_runc(path: &OsStr, own: Option<(u64, u64)>) -> Option<PathBuf> {
     let usual = USUAL_DIRS.iter().map(PathBuf::from);
-    let candidates = env::split_paths(path)
+    env::split_paths(path)
         .chain(usual)
-        .map(|dir| dir.join("runc"));
-    candidates
+        .map(|dir| dir.join("runc"))
         .into_iter()
         .find(|candidate| is_other_program(candidate, own))
 }
@@ -162,8 +162,8 @@ mod tests {
             "--bundle",
             "/nonexistent",
             "c1",
-        ];
-        let arguments = arguments.map(OsString::from);
+        ]
+        .map(OsString::from);
         let command = RuncCommand::parse(&arguments);
         let error = prepare(&command).unwrap_err();
         say(&command, &error);

@@ -51,9 +51,10 @@ impl Record {
     /// What is known of the container of this bundle.
     pub(super) fn of(bundle: Option<&Bundle>, id: &str) -> Option<Self> {
         // Any of them may be a file of the user's instead.
-        let mounted = [RESOLV_CONF, HOSTS, HOSTNAME].into_iter();
-        let mounted = mounted.filter_map(|file| bundle?.mounted_from(file)?.parent());
-        let dir = { mounted }.find(|dir| dir.ends_with(id) && !dir.is_symlink());
+        let mounted = [RESOLV_CONF, HOSTS, HOSTNAME]
+            .into_iter()
+            .filter_map(|file| bundle?.mounted_from(file)?.parent());
+        let dir = mounted.find(|dir| dir.ends_with(id) && !dir.is_symlink());
         let usual = || Path::new(DOCKER_CONTAINERS).join(id);
         Self::read(&dir.map_or_else(usual, Path::to_owned), id)
     }
@@ -62,15 +63,20 @@ impl Record {
         let stored: StoredContainer = read_json(&dir.join("config.v2.json"))?;
         let host: HostConfig = read_json(&dir.join("hostconfig.json"))?;
         let config = stored.config;
-        let ends = stored.network_settings.and_then(|n| n.networks);
-        let ends = ends.unwrap_or_default();
+        let ends = stored
+            .network_settings
+            .and_then(|n| n.networks)
+            .unwrap_or_default();
         let networks = networks(&ends, &host.network_mode);
-        let aliases = ends.into_values().flatten();
-        let aliases = aliases.flat_map(|end| aliases_at(end.endpoint_id, end.aliases));
+        let aliases = ends
+            .into_values()
+            .flatten()
+            .flat_map(|end| aliases_at(end.endpoint_id, end.aliases));
         let mut own_names = own_names(&config.hostname, &config.domain);
         let is_added = |name: &String| {
-            let mut added = host.extra_hosts.iter();
-            added.any(|host| host.split([':', '=']).next() == Some(name))
+            host.extra_hosts
+                .iter()
+                .any(|host| host.split([':', '=']).next() == Some(name))
         };
         if own_names.iter().any(is_added) {
             own_names.clear();
@@ -98,7 +104,8 @@ impl Record {
 /// Those of a container's networks that are not Docker's own three.
 fn networks(ends: &BTreeMap<String, Option<EndpointSettings>>, mode: &str) -> Vec<DockerNetwork> {
     let id = |end: &Option<EndpointSettings>| end.as_ref().map(|end| end.network_id.clone());
-    let mut networks: Vec<_> = { ends.iter() }
+    let mut networks: Vec<_> = ends
+        .iter()
         .map(|(name, end)| DockerNetwork {
             name: name.clone(),
             id: id(end).unwrap_or_default(),

@@ -56,8 +56,12 @@ pub(crate) fn name_servers(text: &str) -> impl Iterator<Item = &str> {
 /// The domains a text says to search; of several such lines the last counts (resolv.conf(5)).
 pub(crate) fn search_domains(text: &str) -> Vec<&str> {
     let value = |line| value(line, "search").or_else(|| value(line, "domain"));
-    let last = text.lines().filter_map(value).next_back();
-    last.unwrap_or_default().split_whitespace().collect()
+    text.lines()
+        .filter_map(value)
+        .next_back()
+        .unwrap_or_default()
+        .split_whitespace()
+        .collect()
 }
 
 fn value<'a>(line: &'a str, keyword: &str) -> Option<&'a str> {

@@ -26,7 +26,9 @@ impl Dockerd {
         let noted = noted.trim().parse().ok();
         let all = pids().map(|pid| pid as i32);
         // The number in the file may be another program's by now.
-        let mut found = { noted.into_iter().chain(all) }
+        let mut found = noted
+            .into_iter()
+            .chain(all)
             .filter(|pid| *pid > 0 && is_called(*pid, DOCKERD))
             .filter(|pid| has_same_folder(*pid, config));
         found.next().map(|pid| Self { pid })
@@ -57,8 +59,10 @@ pub fn is_elsewhere(socket: &Path, config: &Path) -> bool {
 
 fn flags(line: &str) -> Vec<String> {
     let words = line.split('\0').skip(1);
-    let flags = words.filter_map(|word| word.strip_prefix("--")?.split('=').next());
-    flags.map(str::to_owned).collect()
+    words
+        .filter_map(|word| word.strip_prefix("--")?.split('=').next())
+        .map(str::to_owned)
+        .collect()
 }
 
 fn is_called(pid: i32, name: &str) -> bool {

@@ -204,8 +204,9 @@ fn default_of(config: &Map<String, Value>) -> Option<&str> {
 
 /// The default runtime before ours, according to the latest copy of the configuration that has another or none.
 fn former_default(now: &Map<String, Value>, path: &Path) -> Option<String> {
-    let copies = [File::open(&beside(path, BACKUP)).ok(), original::load(path)];
-    let mut copies = copies.into_iter().filter_map(|copy| copy?.json);
+    let mut copies = [File::open(&beside(path, BACKUP)).ok(), original::load(path)]
+        .into_iter()
+        .filter_map(|copy| copy?.json);
     let copy = copies.find(|copy| default_of(copy) != Some(RUNTIME))?;
     let former = default_of(&copy)?;
     // dockerd does not start with a default that it does not know. A name with dots is a shim's, and needs no entry.

@@ -14,8 +14,9 @@ const SUFFIX: &str = ".weft-original";
 
 /// The original of a configuration; none if there was no file, or setup ran in a release that kept none.
 pub(super) fn load(config: &Path) -> Option<File> {
-    let original = File::open(&beside(config, SUFFIX)).ok();
-    original.filter(|original| original.json.is_some())
+    File::open(&beside(config, SUFFIX))
+        .ok()
+        .filter(|original| original.json.is_some())
 }
 
 /// Keeps a configuration, as it was when it was opened, as the original.

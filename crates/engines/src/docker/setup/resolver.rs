@@ -43,8 +43,9 @@ pub fn servers_of_host() -> Vec<Ipv4Addr> {
             servers.filter(|addr: &Ipv4Addr| !addr.is_loopback() && !addr.is_unspecified());
         reached.take(MOST - 1).collect::<Vec<_>>()
     };
-    let found = files.into_iter().map(servers);
-    { found }
+    files
+        .into_iter()
+        .map(servers)
         .find(|servers| !servers.is_empty())
         .unwrap_or_default()
 }
@@ -58,8 +59,9 @@ fn domains_beside(ours: &str, resolv_conf: &str) -> Vec<String> {
     let plain = |domain: &str| domain.trim_end_matches('.').to_owned();
     let found = search_domains(resolv_conf).into_iter().map(plain);
     // A dot alone stands for none.
-    let others = found.filter(|domain| !domain.is_empty() && *domain != plain(ours));
-    others.collect()
+    found
+        .filter(|domain| !domain.is_empty() && *domain != plain(ours))
+        .collect()
 }
 
 /// Adds the resolver in the place of what was added before; what that is now. None if there is another already, and
@@ -71,7 +73,7 @@ pub(super) fn add(
 ) -> Option<Resolver> {
     let servers = list(config, SERVERS);
     let known = [Some(resolver), before].into_iter().flatten();
-    if !servers.is_empty() && !{ known }.any(|known| begins_with(&servers, known)) {
+    if !servers.is_empty() && !known.any(|known| begins_with(&servers, known)) {
         return None;
     }
     if let Some(before) = before {
@@ -124,8 +126,10 @@ impl Resolver {
     }
 
     fn names(&self, server: &str) -> bool {
-        let mut all = [&self.address].into_iter().chain(&self.others);
-        all.any(|known| known.to_string() == server)
+        [&self.address]
+            .into_iter()
+            .chain(&self.others)
+            .any(|known| known.to_string() == server)
     }
 }
 
@@ -135,15 +139,20 @@ fn begins_with(servers: &[String], resolver: &Resolver) -> bool {
 
 fn list(config: &Map<String, Value>, key: &str) -> Vec<String> {
     let values = config.get(key).and_then(Value::as_array);
-    let texts = values.into_iter().flatten().filter_map(Value::as_str);
-    texts.map(str::to_owned).collect()
+    values
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Sets a list; an empty one goes.
 fn put(config: &mut Map<String, Value>, key: &str, list: Vec<String>) {
-    match list.is_empty() {
-        true => config.remove(key),
-        false => config.insert(key.to_owned(), json!(list)),
+    if list.is_empty() {
+        config.remove(key)
+    } else {
+        config.insert(key.to_owned(), json!(list))
     };
 }
 

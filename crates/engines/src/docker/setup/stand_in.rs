@@ -16,11 +16,12 @@ use crate::{cannot, replace};
 /// Where dockerd finds the runtime: as its configuration says, or beside the program.
 pub fn place(config: &Path, program: &Path) -> PathBuf {
     let json = File::open(config).ok().and_then(|file| file.json);
-    let named = json.and_then(|json| {
+    json.and_then(|json| {
         let path = json.get(RUNTIMES)?.get(RUNTIME)?.get("path")?.as_str()?;
         Some(PathBuf::from(path))
-    });
-    { named.filter(|path| path.is_absolute()) }.unwrap_or_else(|| program.with_file_name(NAME))
+    })
+    .filter(|path| path.is_absolute())
+    .unwrap_or_else(|| program.with_file_name(NAME))
 }
 
 /// Puts the script in the place of this program, if that is the runtime there or nothing is.
@@ -33,8 +34,7 @@ pub fn leave(place: &Path, program: &Path) -> anyhow::Result<()> {
     if !leads_to(place, program) && !leads_nowhere {
         return Ok(());
     }
-    let written = replace(place, 0o755, |file| file.write_all(SCRIPT.as_bytes()));
-    written.map_err(cannot("write", place))
+    replace(place, 0o755, |file| file.write_all(SCRIPT.as_bytes())).map_err(cannot("write", place))
 }
 
 /// Takes the link to this program away from there, which would lead nowhere.
@@ -43,17 +43,20 @@ pub fn leave(place: &Path, program: &Path) -> anyhow::Result<()> {
 /// It cannot be deleted.
 pub fn unlink(place: &Path, program: &Path) -> anyhow::Result<()> {
     let is_link = fs::symlink_metadata(place).is_ok_and(|found| found.is_symlink());
-    match is_link && leads_to(place, program) {
-        true => fs::remove_file(place).map_err(cannot("delete", place)),
-        false => Ok(()),
+    if is_link && leads_to(place, program) {
+        fs::remove_file(place).map_err(cannot("delete", place))
+    } else {
+        Ok(())
     }
 }
 
 /// Whether a file is the script, with which containers start without this program.
 pub fn is_script(path: &Path) -> bool {
     let mut text = String::new();
-    let begin = fs::File::open(path).map(|file| file.take(FIRST_LINES.len() as u64));
-    begin.is_ok_and(|mut begin| begin.read_to_string(&mut text).is_ok()) && text == FIRST_LINES
+    fs::File::open(path)
+        .map(|file| file.take(FIRST_LINES.len() as u64))
+        .is_ok_and(|mut begin| begin.read_to_string(&mut text).is_ok())
+        && text == FIRST_LINES
 }
 
 fn leads_to(link: &Path, program: &Path) -> bool {

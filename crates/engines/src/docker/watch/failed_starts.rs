@@ -35,8 +35,10 @@ pub async fn start_given_up(router: Client, network: &str) {
 
 /// Whether the router is there and gives out addresses.
 async fn is_ready(router: &Client) -> bool {
-    let report = router.status().await;
-    report.is_ok_and(|report| report.ipam.is_none_or(|ipam| !ipam.fenced))
+    router
+        .status()
+        .await
+        .is_ok_and(|report| report.ipam.is_none_or(|ipam| !ipam.fenced))
 }
 
 async fn look(tries: &mut Tries, network: &str) -> Result<(), DockerError> {

@@ -171,7 +171,10 @@ impl Watch {
         for container in &mut seen {
             container.running &= !ended.contains(&container.id);
         }
-        let renamed = { self.news.lock() }.map(|mut news| std::mem::take(&mut news.renamed));
+        let renamed = self
+            .news
+            .lock()
+            .map(|mut news| std::mem::take(&mut news.renamed));
         let names = &mut self.naming;
         names.learn_former(renamed.unwrap_or_default());
         names
@@ -200,8 +203,10 @@ impl Watch {
         ended: &BTreeSet<ContainerId>,
     ) -> anyhow::Result<()> {
         let known: BTreeMap<_, _> = seen.iter().map(|c| (&c.id, c.running)).collect();
-        let named = own_names(report).map(|name| &name.container);
-        let named: BTreeSet<_> = named.filter(|id| is_dockers(id)).collect();
+        let named: BTreeSet<_> = own_names(report)
+            .map(|name| &name.container)
+            .filter(|id| is_dockers(id))
+            .collect();
         let mut held = held(report);
         held.retain(|id, _| is_dockers(id));
         let mut suspects = BTreeMap::new();
@@ -215,10 +220,19 @@ impl Watch {
                 (None, _) => Leftover::Gone,
             };
             // One that starts again has its interface registered before that is there.
-            let is_its =
-                |addr: &IpAddr| { held.get(id).into_iter().flatten() }.any(|c| c.addr() == *addr);
-            let is_bound =
-                || { report.router.macs.iter() }.any(|mac| mac.addresses.iter().any(is_its));
+            let is_its = |addr: &IpAddr| {
+                held.get(id)
+                    .into_iter()
+                    .flatten()
+                    .any(|c| c.addr() == *addr)
+            };
+            let is_bound = || {
+                report
+                    .router
+                    .macs
+                    .iter()
+                    .any(|mac| mac.addresses.iter().any(is_its))
+            };
             let since = self.suspects.get(id).copied().unwrap_or_else(Instant::now);
             if since.elapsed() < SETTLE_DELAY && (!ended.contains(id) || is_bound()) {
                 suspects.insert(id.clone(), since);

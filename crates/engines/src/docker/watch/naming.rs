@@ -84,7 +84,9 @@ impl Naming {
         let Some(dns) = &report.dns else {
             return Ok(());
         };
-        let attached: BTreeSet<&ContainerId> = { self.called.keys() }
+        let attached: BTreeSet<&ContainerId> = self
+            .called
+            .keys()
             .filter(|c| is_attached(c))
             .map(|c| &c.id)
             .collect();
@@ -226,8 +228,9 @@ fn ours<'a>(
     ends: &BTreeSet<String>,
 ) -> impl Iterator<Item = (ContainerId, &'a Endpoint)> {
     let is_ours = |id: &str| host_end(id).is_some_and(|end| ends.contains(&end));
-    let endpoints = container.endpoints.iter();
-    endpoints
+    container
+        .endpoints
+        .iter()
         .filter(move |e| is_ours(&e.id))
         .filter_map(|endpoint| {
             let short = endpoint.id.get(..SHORT).unwrap_or(&endpoint.id);
@@ -256,8 +259,8 @@ fn renamed<'a>(
 
 /// The names registered on this host under such ids.
 fn registered(report: &Report, ids: impl Fn(&ContainerId) -> bool) -> BTreeSet<Record> {
-    let names = own_names(report).filter(|name| ids(&name.container));
-    names
+    own_names(report)
+        .filter(|name| ids(&name.container))
         .map(|name| {
             Record::new(
                 name.name.trim_end_matches('.'),

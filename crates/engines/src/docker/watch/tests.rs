@@ -93,8 +93,10 @@ fn a_project_has_the_names_of_a_container_as_long_as_that_exists() {
         };
         let mut names = async || {
             look_twice(&mut watch, &api).await;
-            let names = router.names().into_iter();
-            let names = names.map(|(name, _)| name.replace(".weft.local", ""));
+            let names = router
+                .names()
+                .into_iter()
+                .map(|(name, _)| name.replace(".weft.local", ""));
             Vec::from_iter(names.collect::<BTreeSet<_>>()).join(" ")
         };
         put(false, "");
@@ -250,8 +252,11 @@ fn names_of_a_container_that_ended_go_at_once_unless_it_starts_again() {
             let ended = (id(WEB), Instant::now());
             watch.news.lock().unwrap().ended.extend([ended]);
             watch.look(&api).await.unwrap();
-            let names = router.names().into_iter().map(|(name, _)| name);
-            names.collect::<Vec<_>>()
+            router
+                .names()
+                .into_iter()
+                .map(|(name, _)| name)
+                .collect::<Vec<_>>()
         };
         // It starts again, and its interface is just being made.
         let address = cidr("10.32.0.1/16");
@@ -331,8 +336,7 @@ fn a_container_that_docker_restarts_is_attached_as_it_was() {
         };
         let interfaces = async |ns: &NetNs| {
             let views = weft_linux::attach::inspect(ns, "ethwe").await.unwrap();
-            let names = views.into_iter().map(|view| view.name);
-            names.collect::<Vec<_>>()
+            views.into_iter().map(|view| view.name).collect::<Vec<_>>()
         };
         let (ns, process) = run();
         let found = by_docker(&api, WEB).await.unwrap();
