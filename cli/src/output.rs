@@ -264,7 +264,7 @@ pub(crate) mod testing {
 
     impl Output {
         /// An output without colours, and what is written to it: results, remarks.
-        pub(crate) fn kept(json: bool) -> (Self, Written, Written) {
+        pub(crate) fn captured(json: bool) -> (Self, Written, Written) {
             let (results, remarks) = (Written::default(), Written::default());
             let output = Self {
                 json,
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn a_reader_that_went_away_is_no_error_but_a_full_disk_is() {
-        let (mut output, _, _) = Output::kept(false);
+        let (mut output, _, _) = Output::captured(false);
         output.results = Box::new(Broken(ErrorKind::BrokenPipe));
         assert!(output.text("x").is_ok());
         output.results = Box::new(Broken(ErrorKind::StorageFull));
@@ -314,7 +314,7 @@ mod tests {
     fn foreign_text_cannot_drive_the_terminal() {
         let label = "a\x1b[2J\r\u{9b}b";
         let escaped = r"a\u001b[2J\u000d\u009bb";
-        let (mut output, results, remarks) = Output::kept(false);
+        let (mut output, results, remarks) = Output::captured(false);
         output.paint = Paint::Colour;
         output.show(label, |text, paint| paint.bad(text)).unwrap();
         assert_eq!(results.text(), Paint::Colour.bad(escaped));
@@ -322,7 +322,7 @@ mod tests {
         output.error(label, Some(label));
         assert_eq!(remarks.text().matches(escaped).count(), 3);
 
-        let (mut output, results, _) = Output::kept(true);
+        let (mut output, results, _) = Output::captured(true);
         output.json(label).unwrap();
         assert!(!results.text().trim_end().contains(char::is_control));
         assert_eq!(

@@ -8,7 +8,7 @@ use weft_api::types::Network;
 use weft_wire::PeerName;
 
 /// Compares a text with the one kept under this name. `UPDATE_SNAPSHOTS=1` keeps it instead.
-pub(crate) fn assert_kept(name: &str, text: &str) {
+pub(crate) fn assert_snapshot(name: &str, text: &str) {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/snapshots");
     let path = dir.join(name);
     if std::env::var_os("UPDATE_SNAPSHOTS").is_some() {
@@ -16,10 +16,10 @@ pub(crate) fn assert_kept(name: &str, text: &str) {
         fs::write(&path, text).unwrap();
         return;
     }
-    let kept = fs::read_to_string(&path).unwrap_or_default();
+    let snapshot = fs::read_to_string(&path).unwrap_or_default();
     assert!(
-        kept == text,
-        "{name} has changed (UPDATE_SNAPSHOTS=1 keeps the new text)\n--- kept\n{kept}\n--- new\n{text}"
+        snapshot == text,
+        "{name} has changed (UPDATE_SNAPSHOTS=1 keeps the new text)\n--- kept\n{snapshot}\n--- new\n{text}"
     );
 }
 

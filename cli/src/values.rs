@@ -506,7 +506,7 @@ mod tests {
                 "{name}"
             );
         }
-        for (wrong, said) in [
+        for (wrong, message) in [
             ("socket = '/run/x'", "socket is not a setting"),
             ("port = 0", "port in "),
             ("port = ", "weft.toml"),
@@ -514,7 +514,7 @@ mod tests {
         ] {
             std::fs::write(&path, wrong).unwrap();
             let error = parse_with::<Weft>(&words, || ConfigFile::open(&path)).unwrap_err();
-            assert!(error.to_string().contains(said), "{wrong}: {error}");
+            assert!(error.to_string().contains(message), "{wrong}: {error}");
         }
     }
 
@@ -673,7 +673,7 @@ mod tests {
 
     #[test]
     fn a_mistake_is_told_in_words() {
-        for (word, said) in [
+        for (word, message) in [
             ("--mtu=abc", "abc is not a number of bytes"),
             ("--mtu=70000", "from 576 to 65000"),
             ("--port=http", "http is not a port"),
@@ -688,7 +688,7 @@ mod tests {
             ("--ipalloc-range=10.0.0.0/33", "an IPv4 prefix is /0 to /32"),
         ] {
             let error = asked(&["launch", word]).unwrap_err().to_string();
-            assert!(error.contains(said), "{word}: {error}");
+            assert!(error.contains(message), "{word}: {error}");
         }
     }
 

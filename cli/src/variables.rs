@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn an_error_names_the_variable_that_was_used() {
         let variables = Variables(vec![("--port".to_owned(), "WEFT_PORT".to_owned())]);
-        let said = variables.named("--fastdp-port 1 is the --port of --port: no");
-        assert_eq!(said, "--fastdp-port 1 is the WEFT_PORT of WEFT_PORT: no");
+        let message = variables.named("--fastdp-port 1 is the --port of --port: no");
+        assert_eq!(message, "--fastdp-port 1 is the WEFT_PORT of WEFT_PORT: no");
     }
 }

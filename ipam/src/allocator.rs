@@ -186,7 +186,7 @@ impl Allocator {
         addr: Addr,
         now: Instant,
     ) -> Result<(), FreeError> {
-        if !self.take_back(container, addr, now) {
+        if !self.release_address(container, addr, now) {
             let container = container.clone();
             return Err(FreeError::NotHeld { container, addr });
         }
@@ -204,7 +204,7 @@ impl Allocator {
         self.answer_all(|pending| pending.is_of(container), &error);
         let held: Vec<_> = self.space.of(container).collect();
         for (addr, _) in &held {
-            self.take_back(container, *addr, now);
+            self.release_address(container, *addr, now);
             self.dirty();
         }
         self.work(now);

@@ -73,7 +73,7 @@ impl Rules {
         Self { broken: Some(rule) }
     }
 
-    pub(crate) fn keep(self, rule: Rule) -> bool {
+    pub(crate) fn is_enforced(self, rule: Rule) -> bool {
         self.broken != Some(rule)
     }
 }

@@ -111,7 +111,7 @@ impl Quarantines {
     }
 
     /// The peer that an address in quarantine is kept for, if that is not this one.
-    pub(crate) fn kept_for_other(&self, addr: Addr, peer: PeerName) -> Option<PeerName> {
+    pub(crate) fn reserved_for_other(&self, addr: Addr, peer: PeerName) -> Option<PeerName> {
         let list = self.lists.iter().rfind(|list| list.addrs.contains(&addr))?;
         list.peers
             .iter()

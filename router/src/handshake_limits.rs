@@ -58,7 +58,7 @@ struct AddressState {
 struct Lockout {
     until: Instant,
     /// A connection was turned away because of it already.
-    told: bool,
+    reported: bool,
 }
 
 /// Why a connection is not taken.
@@ -83,7 +83,7 @@ impl HandshakeLimits {
         let visitor = self.visitor(from, now);
         if let Some(silence) = &mut visitor.silence {
             if now < silence.until {
-                let first = !std::mem::replace(&mut silence.told, true);
+                let first = !std::mem::replace(&mut silence.reported, true);
                 return Err(HandshakeRefusal::Silent { first });
             }
         }
@@ -143,7 +143,10 @@ impl HandshakeLimits {
         if silenced {
             visitor.wrong.clear();
             let until = now + LOCKOUT_TIME;
-            visitor.silence = Some(Lockout { until, told: false });
+            visitor.silence = Some(Lockout {
+                until,
+                reported: false,
+            });
         }
         silenced
     }

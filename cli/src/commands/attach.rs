@@ -376,9 +376,12 @@ mod tests {
         let report = busy();
         let entry = report.dns.as_ref().unwrap().entries.first().unwrap();
         let cidr = Cidr::of(entry.address, 12);
-        let said = elsewhere(&report, cidr).unwrap();
-        assert!(said.starts_with(entry.name.trim_end_matches('.')), "{said}");
-        assert!(said.ends_with(" has it"), "{said}");
+        let message = elsewhere(&report, cidr).unwrap();
+        assert!(
+            message.starts_with(entry.name.trim_end_matches('.')),
+            "{message}"
+        );
+        assert!(message.ends_with(" has it"), "{message}");
         assert_eq!(elsewhere(&report, "192.0.2.1/32".parse().unwrap()), None);
     }
 }

@@ -42,7 +42,7 @@ pub(super) async fn run(caller: &mut Caller, args: &CheckArgs) -> Done {
         let mut outcome = survey(caller, args).await?;
         if !outcome.findings.is_empty() {
             // Let transient problems clear.
-            tokio::time::sleep(SECOND_LOOK).await;
+            tokio::time::sleep(RECHECK_DELAY).await;
             let before = std::mem::replace(&mut outcome, survey(caller, args).await?);
             outcome
                 .findings
@@ -257,10 +257,10 @@ fn problem_between(a: &Host, b: &Host) -> Option<String> {
     if !is_up(a, b) {
         let all = links(a, b).chain(links(b, a));
         // The connection that got furthest is the most informative.
-        let said = all
+        let message = all
             .filter(|c| !c.info.is_empty() && !is_meant(&c.info))
             .min_by_key(|connection| connection.state)?;
-        return Some(with_remedy(&said.info, b.port));
+        return Some(with_remedy(&message.info, b.port));
     }
     let up = [established(a, b), established(b, a)];
     let up = || up.iter().flatten();
@@ -381,15 +381,16 @@ fn waiting(host: &Host) -> impl Iterator<Item = Finding> {
 
 /// The hosts' warnings, deduplicated.
 fn warnings(hosts: &[Host]) -> Vec<Finding> {
-    let mut said = BTreeMap::<&str, BTreeSet<&str>>::new();
+    let mut message = BTreeMap::<&str, BTreeSet<&str>>::new();
     // An open network may be intentional, and `weft status` reports it; `mtus` covers the MTU warnings.
     let is_new = |warning: &&String| *warning != OPEN && !warning.contains(" has MTU ");
     for host in hosts {
         for warning in host.warnings.iter().filter(is_new) {
-            said.entry(warning).or_default().insert(&host.nickname);
+            message.entry(warning).or_default().insert(&host.nickname);
         }
     }
-    said.into_iter()
+    message
+        .into_iter()
         .map(|(warning, hosts)| Finding {
             hosts: hosts.into_iter().map(str::to_owned).collect(),
             problem: warning.to_owned(),
@@ -407,7 +408,7 @@ pub(super) fn found(problems: usize) -> Done {
 }
 
 /// A problem counts only if it persists this long.
-const SECOND_LOOK: Duration = Duration::from_secs(1);
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

@@ -174,7 +174,7 @@ fn restored(proxy: &Path, current: Option<&str>, before: Option<String>) -> anyh
 }
 
 /// Advice for restoring a shell that points to this router's proxy, once that has stopped; none for other shells.
-pub(crate) fn way_back(router: &Path) -> Option<String> {
+pub(crate) fn restore_advice(router: &Path) -> Option<String> {
     let ours = format!("unix://{}", socket_beside(router).display());
     (std::env::var(HOST).ok()? == ours).then(|| {
         let weft = if router == Path::new(routes::DEFAULT_SOCKET) {
@@ -190,12 +190,16 @@ pub(crate) fn way_back(router: &Path) -> Option<String> {
 ///
 /// # Errors
 /// Docker is on another host.
-pub(crate) fn way_to_docker(proxy: &Path) -> Result<PathBuf, DockerError> {
+pub(crate) fn docker_socket(proxy: &Path) -> Result<PathBuf, DockerError> {
     let [now, before] = [HOST, BEFORE].map(|name| std::env::var(name).ok());
-    way(proxy, now.as_deref(), before.as_deref())
+    choose_socket(proxy, now.as_deref(), before.as_deref())
 }
 
-fn way(proxy: &Path, now: Option<&str>, before: Option<&str>) -> Result<PathBuf, DockerError> {
+fn choose_socket(
+    proxy: &Path,
+    now: Option<&str>,
+    before: Option<&str>,
+) -> Result<PathBuf, DockerError> {
     let asked = socket(now)?;
     if asked != proxy || std::os::unix::net::UnixStream::connect(proxy).is_ok() {
         return Ok(asked);
@@ -266,13 +270,16 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let proxy = dir.path().join("docker.sock");
         let ours = format!("unix://{}", proxy.display());
-        let way = |now, before| way(&proxy, Some(now), before).unwrap();
+        let choose_socket = |now, before| choose_socket(&proxy, Some(now), before).unwrap();
         let usual = Path::new(DOCKER_SOCKET);
-        assert_eq!(way(&ours, None), usual);
-        assert_eq!(way(&ours, Some("tcp://h:2375")), usual);
-        assert_eq!(way(&ours, Some("unix:///d.sock")), Path::new("/d.sock"));
-        assert_eq!(way("unix:///d.sock", None), Path::new("/d.sock"));
+        assert_eq!(choose_socket(&ours, None), usual);
+        assert_eq!(choose_socket(&ours, Some("tcp://h:2375")), usual);
+        assert_eq!(
+            choose_socket(&ours, Some("unix:///d.sock")),
+            Path::new("/d.sock")
+        );
+        assert_eq!(choose_socket("unix:///d.sock", None), Path::new("/d.sock"));
         let _listening = std::os::unix::net::UnixListener::bind(&proxy).unwrap();
-        assert_eq!(way(&ours, None), proxy);
+        assert_eq!(choose_socket(&ours, None), proxy);
     }
 }

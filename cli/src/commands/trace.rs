@@ -134,7 +134,7 @@ pub(crate) async fn trace(client: &Client, from: &str, to: &Destination) -> anyh
         return Ok(trace);
     };
     trace.add(&us, true, format!("{from} has {own}"));
-    if let Err(why) = way_out(&ns, &has, other) {
+    if let Err(why) = check_route(&ns, &has, other) {
         trace.add(&us, false, why);
         return Ok(trace);
     }
@@ -157,7 +157,7 @@ pub(crate) async fn trace(client: &Client, from: &str, to: &Destination) -> anyh
 
 /// Checks that the sender's traffic leaves by an interface with one of these addresses. Nothing is sent: connecting a
 /// UDP socket only looks up the route.
-fn way_out(ns: &NetNs, own: &[IpAddr], to: IpAddr) -> Result<(), String> {
+fn check_route(ns: &NetNs, own: &[IpAddr], to: IpAddr) -> Result<(), String> {
     let any: IpAddr = match to {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -292,9 +292,9 @@ mod tests {
         // Loopback is down in a fresh one, and there is nothing else.
         let ns = NetNs::create().unwrap();
         let own = IpAddr::from([127, 0, 0, 1]);
-        let why = way_out(&ns, &[own], own).unwrap_err();
+        let why = check_route(&ns, &[own], own).unwrap_err();
         assert!(why.contains("no route"), "{why}");
-        assert_eq!(way_out(&NetNs::current().unwrap(), &[own], own), Ok(()));
+        assert_eq!(check_route(&NetNs::current().unwrap(), &[own], own), Ok(()));
     }
 
     #[test]

@@ -493,16 +493,16 @@ fn or_none<T: Display>(items: &[T]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{assert_kept, busy, fresh};
+    use crate::testing::{assert_snapshot, busy, fresh};
 
     #[test]
     fn the_overview_of_a_fresh_router() {
-        assert_kept("status-fresh.txt", &overview(&fresh(), Paint::Plain));
+        assert_snapshot("status-fresh.txt", &overview(&fresh(), Paint::Plain));
     }
 
     #[test]
     fn the_overview_of_a_busy_router() {
-        assert_kept("status-busy.txt", &overview(&busy(), Paint::Plain));
+        assert_snapshot("status-busy.txt", &overview(&busy(), Paint::Plain));
     }
 
     #[test]
@@ -510,13 +510,13 @@ mod tests {
         let Report {
             router, ipam, dns, ..
         } = busy();
-        assert_kept("status-targets.txt", &targets(&router.targets));
+        assert_snapshot("status-targets.txt", &targets(&router.targets));
         let shown = connections(&router.connections, Paint::Plain);
-        assert_kept("status-connections.txt", &shown);
-        assert_kept("status-peers.txt", &peers(&router.peers, Paint::Plain));
-        assert_kept("status-macs.txt", &macs(&router.macs));
-        assert_kept("status-ipam.txt", &addresses(&ipam.unwrap(), Paint::Plain));
-        assert_kept("status-dns.txt", &names(&dns.unwrap()));
+        assert_snapshot("status-connections.txt", &shown);
+        assert_snapshot("status-peers.txt", &peers(&router.peers, Paint::Plain));
+        assert_snapshot("status-macs.txt", &macs(&router.macs));
+        assert_snapshot("status-ipam.txt", &addresses(&ipam.unwrap(), Paint::Plain));
+        assert_snapshot("status-dns.txt", &names(&dns.unwrap()));
     }
 
     #[test]

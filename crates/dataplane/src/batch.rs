@@ -214,8 +214,8 @@ impl Batch {
 /// Sends consecutive datagrams of `size` bytes without blocking; what the socket has no room for is dropped.
 fn send(shared: &Shared, egress: &Egress, train: &[u8], size: usize) {
     let (counters, conn) = (&shared.counters, egress.conn);
-    let way = shared.sources.way(egress.remote);
-    let sent = send_train(&shared.socket, train, size, way);
+    let path_to = shared.sources.path_to(egress.remote);
+    let sent = send_train(&shared.socket, train, size, path_to);
     add(&counters.datagrams_sent, sent.datagrams);
     if sent.singly {
         add(&counters.gso_fallbacks, 1);
@@ -326,7 +326,7 @@ pub(super) mod tests {
         }
         run_in(&NetNs::create().unwrap(), || {
             let runtime = tokio::runtime::Builder::new_current_thread();
-            let runtime = runtime.enable_all().build().unwrap();
+            let mut runtime = runtime.enable_all().build().unwrap();
             runtime.block_on(async {
                 let netlink = Netlink::new().unwrap();
                 netlink.add_veth("u0", "u1").await.unwrap();

@@ -117,7 +117,7 @@ fn lend(shared: &Shared, queue: usize) {
 }
 
 /// Raises the priority of this thread, or restores it.
-fn hurry(first: bool) {
+fn set_raised(first: bool) {
     let done = if first {
         priority::raise()
     } else {
@@ -231,7 +231,7 @@ impl<'a> Loop<'a> {
             self.sender.flush();
         }
         if let Some(first) = self.boost.note(reads, long, is_empty) {
-            hurry(first);
+            set_raised(first);
         }
         read.map(|_| ())
     }

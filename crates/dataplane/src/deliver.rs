@@ -127,8 +127,8 @@ impl<'a> Delivery<'a> {
                 self.deliver(&frame, unfinished, network, source, forwarding)
             }
             Received::Relay => {
-                let way = forwarding.peer_routes.get(&header.destination);
-                let egress = &way.ok_or(DropReason::NoRoute)?.egress;
+                let path_to = forwarding.peer_routes.get(&header.destination);
+                let egress = &path_to.ok_or(DropReason::NoRoute)?.egress;
                 let header = UnicastHeader {
                     hops: header.hops.saturating_sub(1),
                     ..header
@@ -164,8 +164,8 @@ impl<'a> Delivery<'a> {
                 }))
             }
             Received::Relay => {
-                let way = forwarding.peer_routes.get(&header.destination);
-                let egress = &way.ok_or(DropReason::NoRoute)?.egress;
+                let path_to = forwarding.peer_routes.get(&header.destination);
+                let egress = &path_to.ok_or(DropReason::NoRoute)?.egress;
                 add(&self.shared.counters.frames_relayed, segmenter.frames());
                 let hops = header.hops.saturating_sub(1);
                 let header = UnicastHeader { hops, ..header };

@@ -82,7 +82,7 @@ impl Piece {
 pub(super) struct Lost {
     pub(super) count: usize,
     /// Whether to report the loss to the neighbour.
-    pub(super) tell: bool,
+    pub(super) report_loss: bool,
 }
 
 impl Incoming {
@@ -174,9 +174,9 @@ impl Incoming {
         let [packets, messages] = [&mut self.packets, &mut self.messages]
             .map(|pieces| pieces.as_mut().map_or(0, |pieces| pieces.take_lost()));
         let failed = packets + std::mem::take(&mut self.forged);
-        let tell = self.reports.note_lost(failed, now);
+        let report_loss = self.reports.note_lost(failed, now);
         let count = packets + messages;
-        (count > 0 || tell).then_some(Lost { count, tell })
+        (count > 0 || report_loss).then_some(Lost { count, report_loss })
     }
 }
 
@@ -244,7 +244,7 @@ mod tests {
         assert!(
             incoming
                 .take_lost(now)
-                .is_some_and(|lost| lost.count == 1 && lost.tell)
+                .is_some_and(|lost| lost.count == 1 && lost.report_loss)
         );
     }
 }

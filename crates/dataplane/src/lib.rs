@@ -378,7 +378,7 @@ impl Shared {
             self.counters.drop(reason, 1);
             return Ok(());
         }
-        send_from(&self.socket, datagram, self.sources.way(to))?;
+        send_from(&self.socket, datagram, self.sources.path_to(to))?;
         add(&self.counters.datagrams_sent, 1);
         Ok(())
     }

@@ -258,7 +258,7 @@ fn note_loss(shared: &Shared, incoming: &mut Incoming, forwarding: &Forwarding, 
     };
     shared.counters.drop(DropReason::FragmentLost, lost.count);
     let egress = forwarding.sessions.get(&incoming.receiver.conn);
-    if let Some(egress) = egress.filter(|_| lost.tell) {
+    if let Some(egress) = egress.filter(|_| lost.report_loss) {
         shared.send_short(&egress.session, egress.remote, &LOSS_MESSAGE);
     }
 }

@@ -68,24 +68,24 @@ impl<'a> Sender<'a> {
                     source: forwarding.us,
                     destination,
                 };
-                let Some(way) = forwarding.peer_routes.get(&destination) else {
+                let Some(path_to) = forwarding.peer_routes.get(&destination) else {
                     return counters.drop(DropReason::NoRoute, segmenter.frames());
                 };
-                if let Some(demand) = &way.demand {
+                if let Some(demand) = &path_to.demand {
                     demand.note_sent();
                 }
-                match whole(&way.egress, vnet, bytes) {
+                match whole(&path_to.egress, vnet, bytes) {
                     Some((cut, size)) => {
                         let head = header.emit_super_frame(size);
                         if let Some(room) = padded.get_mut(packet::HEADER_LEN..HEADROOM) {
                             room.copy_from_slice(&head);
                             self.batch
-                                .push_packet(self.shared, &way.egress, padded, cut);
+                                .push_packet(self.shared, &path_to.egress, padded, cut);
                         }
                     }
                     None => self
                         .batch
-                        .push_frames(self.shared, &way.egress, header, segmenter),
+                        .push_frames(self.shared, &path_to.egress, header, segmenter),
                 }
             }
             Captured::Flood => match forwarding.answer(&frame, network) {

@@ -35,7 +35,7 @@ impl Sources {
     }
 
     /// The source and destination addresses for sending to `to`.
-    pub(super) fn way(&self, to: SocketAddr) -> UdpPath {
+    pub(super) fn path_to(&self, to: SocketAddr) -> UdpPath {
         let from = self.0.load().get(&to).copied();
         UdpPath { to, from }
     }
@@ -50,15 +50,15 @@ mod tests {
         let sources = Sources::default();
         let peer = |port| SocketAddr::from(([192, 0, 2, 1], port));
         let ours = |n| Some(IpAddr::from([198, 18, 0, n]));
-        assert_eq!(sources.way(peer(1)), peer(1).into());
+        assert_eq!(sources.path_to(peer(1)), peer(1).into());
         sources.note(peer(1), ours(1));
         sources.note(peer(1), ours(2));
         sources.note(peer(1), None);
-        assert_eq!(sources.way(peer(1)).from, ours(2));
+        assert_eq!(sources.path_to(peer(1)).from, ours(2));
         for port in 2..5000 {
             sources.note(peer(port), ours(1));
             assert!(sources.0.load().len() <= MAX);
         }
-        assert_eq!(sources.way(peer(4999)).from, ours(1));
+        assert_eq!(sources.path_to(peer(4999)).from, ours(1));
     }
 }

@@ -131,7 +131,7 @@ fn in_namespace(test: impl AsyncFnOnce(Netlink) + Send) {
     }
     run_in(&NetNs::create().unwrap(), || {
         let runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_all().build().unwrap();
+        let mut runtime = runtime.enable_all().build().unwrap();
         runtime.block_on(async { test(Netlink::new().unwrap()).await });
     })
     .unwrap();

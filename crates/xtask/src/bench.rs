@@ -66,11 +66,12 @@ impl Bench {
         let samples = ["--sample-count", "1", "--sample-size", &rounds];
         let args = [&["--exact", name], samples.as_slice()].concat();
         let output = self.run(&["--config", COUNTING], &args)?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        said.lines()
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        stderr
+            .lines()
             .find_map(|line| line.split_once(" Collected : "))
             .and_then(|(_, count)| count.trim().parse().ok())
-            .ok_or_else(|| format!("valgrind has not counted {name}:\n{said}"))
+            .ok_or_else(|| format!("valgrind has not counted {name}:\n{stderr}"))
     }
 
     fn run(&self, cargo: &[&str], args: &[&str]) -> Result<Output, String> {
@@ -84,8 +85,8 @@ impl Bench {
         if output.status.success() {
             Ok(output)
         } else {
-            let said = String::from_utf8_lossy(&output.stderr);
-            Err(format!("{} {args:?} failed:\n{said}", self.bench))
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            Err(format!("{} {args:?} failed:\n{stderr}", self.bench))
         }
     }
 }

@@ -136,9 +136,9 @@ pub(crate) fn finish(command: &mut Command) -> Result<String, String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
-    let lines: Vec<&str> = said.trim().lines().collect();
+    let printed = [output.stdout, output.stderr].concat();
+    let printed = String::from_utf8_lossy(&printed);
+    let lines: Vec<&str> = printed.trim().lines().collect();
     let last = lines[lines.len().saturating_sub(8)..].join("\n");
     Err(format!("{} ({}): {last}", words(command), output.status))
 }

@@ -33,14 +33,14 @@ fn docker_release(release: &str) -> Result<PathBuf, String> {
         debian::unpack(suite, &packages, &root)?;
         debian::take_own_libraries(&root, "usr/sbin/runc")?;
     }
-    let said = debian::finish(Command::new(root.join("usr/sbin/dockerd")).arg("--version"))?;
+    let printed = debian::finish(Command::new(root.join("usr/sbin/dockerd")).arg("--version"))?;
     let is = format!("Docker version {release}.");
-    if said.contains(&is) {
+    if printed.contains(&is) {
         Ok(root)
     } else {
         Err(format!(
             "Debian's {suite} has another release now: {}",
-            said.trim()
+            printed.trim()
         ))
     }
 }

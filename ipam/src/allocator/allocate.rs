@@ -146,7 +146,7 @@ impl Allocator {
                 let kept = self
                     .space
                     .quarantines
-                    .kept_for_other(addr, us)
+                    .reserved_for_other(addr, us)
                     .filter(|_| ours);
                 let usable = pass.usable.iter().any(|span| span.contains(addr));
                 let usable = usable || self.returning.contains(addr);

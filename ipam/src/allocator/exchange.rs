@@ -202,19 +202,23 @@ impl Allocator {
         let mut taken: BTreeMap<Denial, Vec<Addr>> = BTreeMap::new();
         let mut keep = |addr, why| taken.entry(why).or_default().push(addr);
         let usable = self.usable(now);
-        let mut tell_ring = false;
+        let mut deliver_ring = false;
         for addr in addrs {
             if ring.owner_of(*addr) != Some(us) {
-                tell_ring = true; // it does not know the owner
+                deliver_ring = true; // it does not know the owner
             } else if self.space.holder(*addr).is_some()
                 || self.rival(*addr, from, now).is_some()
-                || self.space.quarantines.kept_for_other(*addr, from).is_some()
+                || self
+                    .space
+                    .quarantines
+                    .reserved_for_other(*addr, from)
+                    .is_some()
             {
                 keep(*addr, Denial::InUse);
             } else if !usable.iter().any(|span| span.contains(*addr)) {
                 keep(*addr, Denial::NoLease);
             } else if ring.grant(Span::one(*addr), us, from).is_ok() {
-                tell_ring = true;
+                deliver_ring = true;
             } else {
                 keep(*addr, Denial::RingFull);
             }
@@ -222,7 +226,7 @@ impl Allocator {
         if self.ring.as_ref() != Some(&ring) {
             self.set_ring(ring, now);
         }
-        if tell_ring {
+        if deliver_ring {
             self.send_ring(from, 0);
         }
         for (why, addrs) in taken {

@@ -46,8 +46,8 @@ impl Allocator {
         self.answer_all(|_| true, &RequestError::HandedOver);
         self.set_ring(ring, now);
         // We may be gone before the new owner can ask for the ring, so the neighbours get it too.
-        let to_tell: BTreeSet<_> = self.sync.neighbours().chain([new_owner]).collect();
-        for peer in to_tell {
+        let recipients: BTreeSet<_> = self.sync.neighbours().chain([new_owner]).collect();
+        for peer in recipients {
             self.send_ring(peer, 0);
         }
         self.work(now);

@@ -81,13 +81,13 @@ impl Allocator {
             return Vec::new();
         };
         let mut own = ring.owned_by(us);
-        if self.config.rules.keep(Rule::Refusal) {
+        if self.config.rules.is_enforced(Rule::Refusal) {
             let barred = self.decisions_under_way().flat_map(Decision::ranges);
             own = without(own, &barred.collect::<Vec<_>>());
         }
         let electors = ring.electorate().electors();
         let others = blocking(electors.len()) - usize::from(self.counts_itself(&electors));
-        if others == 0 || !self.config.rules.keep(Rule::Lease) {
+        if others == 0 || !self.config.rules.is_enforced(Rule::Lease) {
             return own;
         }
         let acked: Vec<&[Span]> = electors
@@ -95,7 +95,7 @@ impl Allocator {
             .filter_map(|peer| self.fresh(*peer, uptime))
             .map(|asked| &*asked.owned)
             .collect();
-        if !self.config.rules.keep(Rule::Knowledge) && acked.len() >= others {
+        if !self.config.rules.is_enforced(Rule::Knowledge) && acked.len() >= others {
             return own;
         }
         in_at_least(others, &acked, &own)
@@ -112,7 +112,8 @@ impl Allocator {
     /// Whether we are an elector and acknowledge ourselves. Like any other peer, we have to wait for the
     /// outcome of a decision that we voted for and that changes the electors.
     pub(crate) fn counts_itself(&self, electors: &BTreeSet<PeerName>) -> bool {
-        let knows = self.takeover.electors_stay(electors) || !self.config.rules.keep(Rule::Outcome);
+        let knows =
+            self.takeover.electors_stay(electors) || !self.config.rules.is_enforced(Rule::Outcome);
         electors.contains(&self.config.us) && knows
     }
 
@@ -265,7 +266,7 @@ impl Allocator {
         }
     }
 
-    pub(crate) fn handle_acked(&mut self, from: PeerName, nonce: u32, tell: bool) {
+    pub(crate) fn handle_acked(&mut self, from: PeerName, nonce: u32, wants_addresses: bool) {
         let Some(state) = self.lease.electors.get_mut(&from) else {
             return;
         };
@@ -281,7 +282,7 @@ impl Allocator {
                 }
             }
         }
-        if let Some(ring) = self.ring.as_ref().filter(|_| tell).map(Ring::id) {
+        if let Some(ring) = self.ring.as_ref().filter(|_| wants_addresses).map(Ring::id) {
             let (mark, addrs) = (self.mark(), self.used());
             let message = ElectorMessage::Used { mark, addrs };
             self.send(from, &Message::Elector { ring, message });

@@ -54,7 +54,7 @@ impl Allocator {
             self.load_allocation(allocation)?;
         }
         self.election = Election::new(saved.acceptor);
-        if self.config.rules.keep(Rule::Votes) {
+        if self.config.rules.is_enforced(Rule::Votes) {
             self.takeover = TakeoverConsensus::new(saved.votes);
         }
         self.space.quarantines = Quarantines::load(saved.quarantines, self.clock.uptime(now));

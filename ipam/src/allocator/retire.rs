@@ -62,7 +62,7 @@ pub(crate) struct Retiring {
     /// When to ask again at the earliest.
     again: Option<Instant>,
     /// The peer that needed the pool when we last asked.
-    kept_by: Option<PeerName>,
+    needed_by: Option<PeerName>,
     /// When the peers agreed to remove the pool.
     gone: Option<Instant>,
 }
@@ -79,15 +79,15 @@ impl Allocator {
     }
 
     /// The peer that needed the pool, or did not answer, when we last asked.
-    pub(crate) const fn kept_by(&self) -> Option<PeerName> {
-        self.retiring.kept_by
+    pub(crate) const fn needed_by(&self) -> Option<PeerName> {
+        self.retiring.needed_by
     }
 
     /// Asks the others at once.
     pub(crate) fn retire_now(&mut self, now: Instant) {
         self.retiring.ordered = true;
         self.retiring.again = None;
-        self.retiring.kept_by = None;
+        self.retiring.needed_by = None;
         self.work(now);
     }
 
@@ -120,7 +120,7 @@ impl Allocator {
         }
         if let Some((waiting, _)) = self.retiring.asked.take() {
             // Silence is no consent.
-            return self.keep_for(waiting.first().copied(), now);
+            return self.set_needed_by(waiting.first().copied(), now);
         }
         let others = self.live();
         if others.is_empty() {
@@ -132,10 +132,10 @@ impl Allocator {
         self.retiring.asked = Some((others, now + ANSWERS));
     }
 
-    fn keep_for(&mut self, peer: Option<PeerName>, now: Instant) {
+    fn set_needed_by(&mut self, peer: Option<PeerName>, now: Instant) {
         self.retiring.asked = None;
         self.retiring.ordered = false;
-        self.retiring.kept_by = peer;
+        self.retiring.needed_by = peer;
         self.retiring.again = Some(now + REFUSED_RETRY_DELAY);
     }
 
@@ -207,7 +207,7 @@ impl Allocator {
         waiting.remove(&from);
         let all = waiting.is_empty();
         if !may_go {
-            self.keep_for(Some(from), now);
+            self.set_needed_by(Some(from), now);
         } else if all {
             self.retiring.asked = None;
             self.retiring.gone = Some(now);

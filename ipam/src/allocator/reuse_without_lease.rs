@@ -65,7 +65,12 @@ impl Returning {
 
 impl Allocator {
     /// Frees an address of a container; returns whether the container held it.
-    pub(crate) fn take_back(&mut self, container: &ContainerId, addr: Addr, now: Instant) -> bool {
+    pub(crate) fn release_address(
+        &mut self,
+        container: &ContainerId,
+        addr: Addr,
+        now: Instant,
+    ) -> bool {
         let holding = self.space.get(container, addr);
         if !self.space.free(container, addr) {
             return false;

@@ -148,7 +148,7 @@ impl Allocator {
         now: Instant,
     ) -> Option<Decision> {
         let new_owner = self.config.us;
-        let waits = self.config.rules.keep(Rule::TakeoverAge);
+        let waits = self.config.rules.is_enforced(Rule::TakeoverAge);
         let silent =
             |peer: &PeerName| !waits || self.silence(*peer, now) >= self.config.times.takeover;
         let missing = self.missing(ring).into_iter();
@@ -184,7 +184,7 @@ impl Allocator {
     }
 
     pub(crate) fn votes_needed(&self, electors: &BTreeSet<PeerName>) -> usize {
-        if self.config.rules.keep(Rule::ElectorQuorum) {
+        if self.config.rules.is_enforced(Rule::ElectorQuorum) {
             majority(electors.len())
         } else {
             1
@@ -212,7 +212,7 @@ impl Allocator {
         };
         self.dirty();
         let digest = self.digest;
-        self.tell_electors(|number| ElectorMessage::Prepare {
+        self.send_to_electors(|number| ElectorMessage::Prepare {
             number,
             ballot,
             digest,
@@ -242,7 +242,7 @@ impl Allocator {
         self.takeover.used = self.used_by(&decision.taken);
         let accepted = BTreeSet::from([self.config.us]);
         self.takeover.proposer.propose(decision.clone(), accepted);
-        self.tell_electors(|number| ElectorMessage::Accept {
+        self.send_to_electors(|number| ElectorMessage::Accept {
             number,
             ballot,
             decision: decision.clone(),
@@ -250,7 +250,7 @@ impl Allocator {
         self.enact_if_agreed(now);
     }
 
-    fn tell_electors(&mut self, message: impl Fn(u32) -> ElectorMessage) {
+    fn send_to_electors(&mut self, message: impl Fn(u32) -> ElectorMessage) {
         let Some(ring) = &self.ring else {
             return;
         };
@@ -275,9 +275,10 @@ impl Allocator {
     ) {
         match message {
             ElectorMessage::RenewLease { renewal } => self.handle_renewal(from, id, renewal, now),
-            ElectorMessage::Acked { nonce, tell } if self.has_ring(id) => {
-                self.handle_acked(from, nonce, tell)
-            }
+            ElectorMessage::Acked {
+                nonce,
+                wants_addresses,
+            } if self.has_ring(id) => self.handle_acked(from, nonce, wants_addresses),
             ElectorMessage::Refused { nonce } if self.has_ring(id) => {
                 self.handle_refused(from, nonce)
             }
@@ -348,7 +349,7 @@ impl Allocator {
         };
         let used = std::mem::take(&mut self.takeover.used);
         let number = ring.electorate().next_decision();
-        let new_epoch = self.config.rules.keep(Rule::Epoch);
+        let new_epoch = self.config.rules.is_enforced(Rule::Epoch);
         let mut ring = ring.clone();
         let spans = decision.ranges();
         ring.enact(

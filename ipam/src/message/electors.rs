@@ -18,8 +18,8 @@ use crate::ring::MAX_ELECTORS;
 pub(crate) enum ElectorMessage {
     /// Acknowledge what we own.
     RenewLease { renewal: RenewLease },
-    /// Acknowledged. `tell` asks for the addresses in use at the owner.
-    Acked { nonce: u32, tell: bool },
+    /// Acknowledged. `wants_addresses` asks for the addresses in use at the owner.
+    Acked { nonce: u32, wants_addresses: bool },
     /// Not acknowledged: a decision is under way that may take over what the asker owns.
     Refused { nonce: u32 },
     /// The addresses in use here, and their mark.
@@ -72,7 +72,7 @@ pub(crate) struct RenewLease {
 
 variants! { ElectorMessage, "kind of an elector's message",
     1 RenewLease { renewal }
-    2 Acked { nonce, tell }
+    2 Acked { nonce, wants_addresses }
     3 Refused { nonce }
     4 Used { mark, addrs }
     5 Prepare { number, ballot, digest }
@@ -143,7 +143,7 @@ pub(super) fn samples(
         ElectorMessage::RenewLease { renewal },
         ElectorMessage::Acked {
             nonce: 1,
-            tell: true,
+            wants_addresses: true,
         },
         ElectorMessage::Used {
             mark: 8,

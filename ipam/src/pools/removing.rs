@@ -14,13 +14,13 @@ impl Pools {
     /// Removes a pool from all peers now, rather than a day after its last use. The answer takes a moment,
     /// since the others are asked.
     pub fn remove(&mut self, id: RequestId, pool: Cidr, now: Instant) {
-        match self.order_removal(pool, now) {
+        match self.request_removal(pool, now) {
             Ok(()) => drop(self.removing.insert(id, pool)),
             Err(error) => self.answer(id, Err(error.into())),
         }
     }
 
-    fn order_removal(&mut self, pool: Cidr, now: Instant) -> Result<(), RemovePoolError> {
+    fn request_removal(&mut self, pool: Cidr, now: Instant) -> Result<(), RemovePoolError> {
         let configured = self.is_configured(pool);
         let allocator = self
             .allocators
@@ -45,7 +45,7 @@ impl Pools {
         let answer = |pool: Cidr| match allocators.get(&pool) {
             None => Some(Ok(Answer::Removed)),
             Some(allocator) if allocator.is_going() => None,
-            Some(allocator) => Some(Err(match allocator.kept_by() {
+            Some(allocator) => Some(Err(match allocator.needed_by() {
                 Some(peer) => RemovePoolError::Kept { pool, peer },
                 None => RemovePoolError::Awaited { pool },
             })),

@@ -356,13 +356,16 @@ fn of_ipv6_the_first_address_alone_is_refused_and_prefixes_are_longer() {
         let who = crate::ContainerId::new("b");
         allocator.claim(id, who, addr.parse().unwrap(), prefix, cluster.now);
         let answers = std::iter::from_fn(|| allocator.poll_event());
-        let mut said = Vec::new();
+        let mut message = Vec::new();
         for event in answers {
             if let crate::Event::Answer { result, .. } = event {
-                said.push(result.unwrap_err().to_string());
+                message.push(result.unwrap_err().to_string());
             }
         }
-        assert!(said.len() == 1 && said[0].contains(words), "{said:?}");
+        assert!(
+            message.len() == 1 && message[0].contains(words),
+            "{message:?}"
+        );
     }
 }
 

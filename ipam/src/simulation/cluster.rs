@@ -299,7 +299,7 @@ impl Cluster {
         self.restart_due();
         if self.topology_due.is_some_and(|at| at <= self.now) {
             self.topology_due = None;
-            self.tell_topology(false);
+            self.publish_topology(false);
         }
         self.deliver();
         if self.steps % GOSSIP_STEPS == 0 {
@@ -483,7 +483,7 @@ impl Cluster {
     /// Tells peers of connections that came and went, and of who is reachable.
     fn update_links(&mut self) {
         self.islands = self.groups(|a, b| self.is_linked(a, b));
-        self.tell_topology(self.slow_topology);
+        self.publish_topology(self.slow_topology);
         if self.slow_topology {
             let due = self.now + Duration::from_secs(1);
             self.topology_due.get_or_insert(due);
@@ -517,7 +517,7 @@ impl Cluster {
 
     /// Tells peers who is within reach: all that are, or while the topology lags behind, only those that they
     /// knew of and their neighbours.
-    fn tell_topology(&mut self, lagging: bool) {
+    fn publish_topology(&mut self, lagging: bool) {
         let now = self.now;
         for n in 0..self.peers.len() {
             let linked = self.linked(n);
@@ -624,7 +624,7 @@ impl Cluster {
 
     fn post(&mut self, from: usize, to: PeerName, bytes: &[u8]) {
         let to = (0..self.peers.len()).find(|m| name(*m) == to).unwrap();
-        self.check_said(from, bytes);
+        self.check_sent(from, bytes);
         let copies = if self.chance(self.faults.loss) {
             0
         } else if self.chance(self.faults.repeat) {
@@ -646,7 +646,7 @@ impl Cluster {
     }
 
     /// What a peer says about itself must be on its disk, or a crash could make it untrue.
-    fn check_said(&self, n: usize, bytes: &[u8]) {
+    fn check_sent(&self, n: usize, bytes: &[u8]) {
         let disk = self.peers[n].disk.as_ref();
         let acceptor = disk.map(|saved| saved.acceptor.clone()).unwrap_or_default();
         let votes = disk.map(|saved| saved.votes.clone()).unwrap_or_default();

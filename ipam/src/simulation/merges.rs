@@ -87,15 +87,15 @@ fn a_conflict_is_told_again_after_a_restart() {
     cluster.link(0, 1);
     cluster.run(10);
     let sorted = |cluster: &Cluster| cluster.conflicts.iter().cloned().collect::<BTreeSet<_>>();
-    let told = sorted(&cluster);
+    let reported = sorted(&cluster);
     let loser = cluster.conflicts[0].0;
     cluster.conflicts.clear();
     cluster.stop(loser);
     cluster.start_all();
-    assert_eq!(sorted(&cluster), told);
+    assert_eq!(sorted(&cluster), reported);
     cluster.run(5);
     cluster.check_converged();
-    assert_eq!(sorted(&cluster), told);
+    assert_eq!(sorted(&cluster), reported);
 }
 
 #[test]

@@ -80,7 +80,7 @@ fn deliver_at(
     drain(allocator)
 }
 
-fn tell_ring(allocator: &mut Allocator, from: usize, ring: &Ring) -> Vec<Event> {
+fn deliver_ring(allocator: &mut Allocator, from: usize, ring: &Ring) -> Vec<Event> {
     let ring = Some(ring.clone());
     deliver(allocator, from, &Message::Ring { nonce: 0, ring })
 }
@@ -377,7 +377,7 @@ fn an_owner_grants_no_address_to_one_peer_that_another_claims() {
     let claimed = addr("10.0.0.7");
     let mut ring = allocator.ring.clone().unwrap();
     ring.claim(claimed, name(2)).unwrap();
-    tell_ring(&mut allocator, 2, &ring);
+    deliver_ring(&mut allocator, 2, &ring);
     let ring = ring.id();
     let claim = Message::Claim {
         ring,
@@ -404,7 +404,7 @@ fn of_two_claimants_the_smaller_name_is_granted_the_address() {
     let mut ring = allocator.ring.clone().unwrap();
     ring.claim(claimed, name(2)).unwrap();
     ring.claim(claimed, name(1)).unwrap();
-    tell_ring(&mut allocator, 2, &ring);
+    deliver_ring(&mut allocator, 2, &ring);
     let ring = ring.id();
     let addrs = vec![claimed];
     let claim = Message::Claim { ring, addrs };
@@ -426,7 +426,7 @@ fn an_address_of_ours_that_a_peer_within_reach_claims_is_not_given_out() {
         let claimed = Addr::from_bits(pool().first().to_bits() + host);
         ring.claim(claimed, name(2)).unwrap();
     }
-    tell_ring(&mut allocator, 2, &ring);
+    deliver_ring(&mut allocator, 2, &ring);
     let wanted = ContainerId::new("c");
     allocator.allocate(RequestId(2), wanted.clone(), None, start());
     let free = Ok(Answer::Address {
@@ -507,7 +507,7 @@ fn of_two_claimants_within_reach_the_larger_name_loses_the_address() {
         allocator.set_reachable(BTreeSet::from([name(other)]), start());
         let mut ring = self::allocator().ring.unwrap();
         ring.claim(addr(FAR), name(other)).unwrap();
-        tell_ring(&mut allocator, other, &ring);
+        deliver_ring(&mut allocator, other, &ring);
         allocator.handle_timeout(after(3000));
         allocator.handle_timeout(after(3001));
         let conflicts = allocator.status().conflicts;
@@ -524,7 +524,7 @@ fn a_claim_of_somebody_not_yet_known_to_be_within_reach_keeps_a_new_barrier_shut
     let mut allocator = allocator();
     let mut ring = allocator.ring.clone().unwrap();
     ring.claim(addr("10.0.0.7"), name(9)).unwrap();
-    tell_ring(&mut allocator, 1, &ring);
+    deliver_ring(&mut allocator, 1, &ring);
     allocator.handle_connected(name(1), start());
     let nonce = asked(&drain(&mut allocator), 1).unwrap();
     let events = deliver(&mut allocator, 1, &Message::Same { nonce });

@@ -29,7 +29,7 @@ impl Failures {
         let same =
             |kept: &Failure| kept.remote.ip() == failure.remote.ip() && kept.peer == failure.peer;
         self.kept.retain(|kept| !same(kept));
-        if self.kept.len() >= MAX_KEPT {
+        if self.kept.len() >= MAX_FAILURES {
             self.kept.pop_front();
         }
         self.kept.push_back(failure);
@@ -44,11 +44,11 @@ impl Failures {
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
-        self.kept.retain(|kept| now < kept.at + KEPT_FOR);
+        self.kept.retain(|kept| now < kept.at + RETENTION);
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.kept.front().map(|oldest| oldest.at + KEPT_FOR)
+        self.kept.front().map(|oldest| oldest.at + RETENTION)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Failure> {
@@ -56,8 +56,8 @@ impl Failures {
     }
 }
 
-const MAX_KEPT: usize = 64;
-const KEPT_FOR: Duration = Duration::from_secs(300);
+const MAX_FAILURES: usize = 64;
+const RETENTION: Duration = Duration::from_secs(300);
 
 #[cfg(test)]
 mod tests {
@@ -71,9 +71,9 @@ mod tests {
                 failures.add(failure(n, now + Duration::from_secs(round)));
             }
         }
-        assert_eq!(failures.iter().count(), MAX_KEPT);
+        assert_eq!(failures.iter().count(), MAX_FAILURES);
         let due = failures.poll_timeout().unwrap();
-        assert_eq!(due, now + Duration::from_secs(2) + KEPT_FOR);
+        assert_eq!(due, now + Duration::from_secs(2) + RETENTION);
         failures.handle_timeout(due);
         assert_eq!(failures.poll_timeout(), None);
     }

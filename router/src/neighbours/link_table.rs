@@ -103,7 +103,7 @@ impl LinkTable {
 
     /// The connections that are due.
     pub(crate) fn due(&mut self, now: Instant) -> BTreeSet<ConnId> {
-        self.put_in_order();
+        self.sort();
         self.due
             .iter()
             .take_while(|(at, _)| *at <= now)
@@ -114,11 +114,11 @@ impl LinkTable {
     /// Makes room for one more touched connection.
     fn make_room(&mut self) {
         if self.touched.len() >= MAX_TOUCHED {
-            self.put_in_order();
+            self.sort();
         }
     }
 
-    fn put_in_order(&mut self) {
+    fn sort(&mut self) {
         for conn in self.touched.drain(..) {
             if let Some(held) = self.all.get_mut(&conn) {
                 let (at, _) = held.link.poll_timeout();

@@ -49,8 +49,8 @@ impl Relays {
 
     /// The connection's name for a piece that is to be sent, and whether that is the first one.
     pub(crate) fn next_piece(&mut self, conn: ConnId) -> Option<(Relay, bool)> {
-        let (relay, said) = self.by_conn.get_mut(&conn)?;
-        let first = !std::mem::replace(said, true);
+        let (relay, reported) = self.by_conn.get_mut(&conn)?;
+        let first = !std::mem::replace(reported, true);
         Some((*relay, first && relay.we_dialled))
     }
 

@@ -35,7 +35,7 @@ impl Router {
     /// # Errors
     /// The peer cannot be reached, the rate limit is exceeded, or the message is too long.
     pub fn send(&mut self, to: PeerName, body: Vec<u8>, now: Instant) -> Result<(), SendError> {
-        let conn = self.way_to(to).ok_or(SendError::NoRoute(to))?;
+        let conn = self.connection_to(to).ok_or(SendError::NoRoute(to))?;
         if self.has_room(conn, body.len(), now) {
             self.send_urgent(to, body, now)
         } else {
@@ -56,7 +56,7 @@ impl Router {
         if body.len() > MAX_BODY {
             return Err(SendError::TooLong(body.len()));
         }
-        let conn = self.way_to(to).ok_or(SendError::NoRoute(to))?;
+        let conn = self.connection_to(to).ok_or(SendError::NoRoute(to))?;
         let message = Control::Routed(Routed {
             source: self.config.name,
             destination: to,
@@ -124,7 +124,7 @@ impl Router {
     }
 
     /// The connection control messages for this peer go over, never a relayed one.
-    pub(super) fn way_to(&self, to: PeerName) -> Option<ConnId> {
+    pub(super) fn connection_to(&self, to: PeerName) -> Option<ConnId> {
         self.conns
             .direct(to)
             .or_else(|| self.conns.direct(*self.mesh.routes().control.get(&to)?))
@@ -132,7 +132,7 @@ impl Router {
 
     /// Where to pass on a message that came by `from`; nowhere if it would go back, or if it is our own.
     pub(super) fn onward(&self, from: ConnId, source: PeerName, to: PeerName) -> Option<ConnId> {
-        let way = self.way_to(to)?;
+        let way = self.connection_to(to)?;
         (way != from && source != self.config.name).then_some(way)
     }
 }

@@ -40,7 +40,7 @@ impl Router {
     /// other targets are forgotten.
     pub fn connect(&mut self, targets: &[Target], replace: bool, now: Instant) {
         let added = self.targets.add(targets, now);
-        let dropped = replace && self.keep_targets(|target| targets.contains(target), now);
+        let dropped = replace && self.retain_targets(|target| targets.contains(target), now);
         if added || dropped {
             self.events.push_back(Event::TargetsChanged);
         }
@@ -49,7 +49,7 @@ impl Router {
 
     /// Stops dialling these targets; existing connections stay.
     pub fn forget(&mut self, targets: &[Target], now: Instant) {
-        if self.keep_targets(|target| !targets.contains(target), now) {
+        if self.retain_targets(|target| !targets.contains(target), now) {
             self.events.push_back(Event::TargetsChanged);
         }
         self.finish(now);
@@ -114,7 +114,8 @@ impl Router {
             self.dial(conn, Origin::Target(target.clone()), target);
         }
         // One that is relayed is tried by TCP now and then.
-        let relayed = |peer| !self.conns.peers.contains_key(&peer) && self.way_to(peer).is_some();
+        let relayed =
+            |peer| !self.conns.peers.contains_key(&peer) && self.connection_to(peer).is_some();
         for candidate in self.discovery.due(relayed, now) {
             let busy = self.conns.discovering() >= MAX_DISCOVERING;
             let wanted = self.selection.wants(candidate.peer);
@@ -157,7 +158,7 @@ impl Router {
     }
 
     /// Keeps these targets only; returns whether any was dropped.
-    fn keep_targets(&mut self, keep: impl Fn(&Target) -> bool, now: Instant) -> bool {
+    fn retain_targets(&mut self, keep: impl Fn(&Target) -> bool, now: Instant) -> bool {
         let (dropped, dials) = self.targets.retain(keep);
         for conn in dials {
             self.abandon(conn, now);

@@ -35,7 +35,7 @@ impl Router {
 
     /// The neighbour a relayed connection goes over, if it is one and there is a route now.
     pub(super) fn relayed_via(&self, conn: ConnId) -> Option<(PeerName, Nickname)> {
-        let way = self.way_to(self.conns.relays.peer(conn)?)?;
+        let way = self.connection_to(self.conns.relays.peer(conn)?)?;
         self.conns.links.get(&way)?.peer()
     }
 
@@ -172,7 +172,7 @@ impl Router {
 
     /// A piece without a route is lost, and the connection times out.
     pub(super) fn send_part(&mut self, relay: Relay, part: Part, now: Instant) {
-        if let Some(way) = self.way_to(relay.peer) {
+        if let Some(way) = self.connection_to(relay.peer) {
             let message = Control::Relayed(Relayed {
                 source: self.config.name,
                 destination: relay.peer,

@@ -45,7 +45,7 @@ impl Router {
         listens: impl Fn(PeerName) -> Option<u16>,
     ) -> BTreeMap<PeerName, OwnLink> {
         let mut states = self.own_links();
-        states.retain(|peer, _| self.is_told(*peer));
+        states.retain(|peer, _| self.is_published(*peer));
         states
             .into_iter()
             .filter_map(|(peer, state)| {
@@ -70,7 +70,7 @@ impl Router {
             .collect()
     }
 
-    fn is_told(&self, peer: PeerName) -> bool {
+    fn is_published(&self, peer: PeerName) -> bool {
         let conn = self.conns.peers.get(&peer);
         conn.and_then(|conn| self.conns.links.get(conn))
             .and_then(Link::up)

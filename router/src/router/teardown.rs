@@ -137,8 +137,8 @@ impl Router {
     /// Ends the oldest unfinished connection that came from an address.
     pub(super) fn make_room(&mut self, from: IpAddr, now: Instant) {
         let lingering = self.conns.lingering.iter();
-        let mut told = lingering.filter(|(_, l)| l.place.is_some_and(|ip| is_same(ip, from)));
-        if let Some((conn, place)) = told.next().map(|(conn, l)| (*conn, l.place)) {
+        let mut notified = lingering.filter(|(_, l)| l.place.is_some_and(|ip| is_same(ip, from)));
+        if let Some((conn, place)) = notified.next().map(|(conn, l)| (*conn, l.place)) {
             self.conns.lingering.remove(&conn);
             return self.close(conn, place, now);
         }
@@ -194,12 +194,12 @@ impl Router {
     /// Records why an inbound connection failed. Clients that left silently before the handshake
     /// finished (port scans, health checks) are not recorded, nor are endings that are not faults.
     fn remember(&mut self, link: &Link, end: &End, ended: &Ended, now: Instant) {
-        let told = match end {
+        let notified = match end {
             End::Refuse(refusal) | End::Refused(refusal) => !is_harmless(refusal.reason),
             End::Broken(_) => true,
             End::Closed(_) => link.up().is_some(),
         };
-        if link.origin == Origin::Inbound && told {
+        if link.origin == Origin::Inbound && notified {
             self.failures.add(Failure {
                 remote: link.remote,
                 peer: link.peer(),

@@ -43,10 +43,10 @@ impl Graph {
                 .filter_map(|(to, _)| graph.position(*to))
                 .collect()
         };
-        let said: Vec<_> = graph.names.iter().map(says).collect();
+        let claimed: Vec<_> = graph.names.iter().map(says).collect();
         let mut neighbours = Lists::default();
-        for (at, own) in (0..).zip(&said) {
-            let of = |peer: &Position| said.get(usize::from(*peer));
+        for (at, own) in (0..).zip(&claimed) {
+            let of = |peer: &Position| claimed.get(usize::from(*peer));
             let say_so = |to: &&Position| of(to).is_some_and(|of| of.binary_search(&at).is_ok());
             let both = own.iter().filter(|to| **to != at).filter(say_so);
             neighbours.push(&[&both.copied().collect::<Vec<_>>()]);

@@ -64,7 +64,7 @@ pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Resu
         None => Box::new(io::stdout()),
     };
     let mut file = pcapng::Writer::new(BufWriter::new(out)).context(NOT_WRITTEN)?;
-    let mut looks = interval(LOOK_INTERVAL);
+    let mut looks = interval(POLL_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut count = 0;
     while args.count.is_none_or(|most| count < most) {
@@ -139,7 +139,7 @@ fn is_of(frame: &[u8], wanted: Option<&BTreeSet<MacAddr>>) -> bool {
 
 const NOT_WRITTEN: &str = "cannot write the frames";
 /// How often names and ports are refreshed, and the output is flushed.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

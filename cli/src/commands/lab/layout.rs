@@ -157,10 +157,10 @@ mod tests {
 
     #[test]
     fn a_layout_is_told_by_its_first_and_last_places() {
-        let told = |hosts, containers| Layout { hosts, containers }.to_string();
-        assert_eq!(told(3, 2), "host1 to host3, c1 to c6");
-        assert_eq!(told(1, 1), "host1, c1");
-        assert_eq!(told(2, 0), "host1 to host2, no containers");
+        let describe = |hosts, containers| Layout { hosts, containers }.to_string();
+        assert_eq!(describe(3, 2), "host1 to host3, c1 to c6");
+        assert_eq!(describe(1, 1), "host1, c1");
+        assert_eq!(describe(2, 0), "host1 to host2, no containers");
     }
 
     #[test]

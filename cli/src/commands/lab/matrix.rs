@@ -51,8 +51,8 @@ impl Matrix {
                 }
             }
             for (from, ping) in started {
-                let (_, printed, said) = ping.outcome()?;
-                cells.extend(read(from, &places, &printed, &said));
+                let (_, printed, stderr) = ping.outcome()?;
+                cells.extend(read(from, &places, &printed, &stderr));
             }
         }
         Ok(Self { places, cells })
@@ -89,7 +89,7 @@ fn read(
     from: Place,
     places: &[Place],
     printed: &str,
-    said: &str,
+    stderr: &str,
 ) -> Vec<((Place, Place), Result<u64, String>)> {
     let answers: Vec<Answer> = printed
         .lines()
@@ -101,7 +101,7 @@ fn read(
         let error = || {
             answer
                 .and_then(|answer| answer.error.clone())
-                .unwrap_or_else(|| said.trim().to_owned())
+                .unwrap_or_else(|| stderr.trim().to_owned())
         };
         answer.and_then(|answer| answer.best_us).ok_or_else(error)
     };

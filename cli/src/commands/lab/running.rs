@@ -125,16 +125,16 @@ impl Started {
     /// If the command fails; the error includes its output.
     pub(crate) fn finish(self) -> Result<String> {
         let (place, words) = (self.place, self.words.clone());
-        let (success, printed, said) = self.outcome()?;
+        let (success, printed, stderr) = self.outcome()?;
         if success {
             return Ok(printed);
         }
-        let said = if said.trim().is_empty() {
+        let stderr = if stderr.trim().is_empty() {
             printed
         } else {
-            said
+            stderr
         };
-        bail!("`{words}` on {place} failed: {}", said.trim())
+        bail!("`{words}` on {place} failed: {}", stderr.trim())
     }
 
     /// Waits for the command to exit; returns whether it succeeded, its standard output and its standard error.

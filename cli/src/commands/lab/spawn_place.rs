@@ -50,9 +50,9 @@ impl Spawned {
             .take()
             .zip(child.stdout.take().map(BufReader::new));
         let (to, mut from) = pipes.context("a child without pipes")?;
-        let said = read_line(&mut from)?;
+        let message = read_line(&mut from)?;
         child.wait().context("cannot wait for a child")?;
-        let pid = match said.split_once(' ') {
+        let pid = match message.split_once(' ') {
             Some(("spawned", pid)) => pid.parse().context("a process number is none")?,
             Some(("error", why)) => bail!("{why}"),
             Some(_) | None => bail!("{place} ended before it was up"),
@@ -80,9 +80,9 @@ impl Spawned {
     /// # Errors
     /// If the place fails to become ready; the error is its own message.
     pub(crate) fn ready(mut self) -> Result<ChildStdin> {
-        let said = read_line(&mut self.from)?;
-        match said.split_once(' ') {
-            None if said == "ready" => Ok(self.to),
+        let message = read_line(&mut self.from)?;
+        match message.split_once(' ') {
+            None if message == "ready" => Ok(self.to),
             Some(("error", why)) => bail!("{}: {why}", self.place),
             Some(_) | None => bail!("{} ended before it was ready", self.place),
         }

@@ -276,7 +276,7 @@ pub(crate) struct LockedDir {
 
 impl LockedDir {
     /// Saves the record of a lab that is starting.
-    pub(crate) fn keep(&self, record: &Record) -> Result<()> {
+    pub(crate) fn save(&self, record: &Record) -> Result<()> {
         // Write a new file and rename it, so that readers never see a partial record.
         let new = self.dir.path.join("lab.json.new");
         let path = self.dir.path.join(RECORD);
@@ -371,7 +371,7 @@ mod tests {
         assert_eq!(dir.running().unwrap(), None);
         let locked = dir.lock().unwrap();
         let us = Record::of(std::process::id(), LAYOUT).unwrap();
-        locked.keep(&us).unwrap();
+        locked.save(&us).unwrap();
         assert_eq!(dir.running().unwrap(), Some(us));
         locked.remove().unwrap();
         assert_eq!(dir.running().unwrap(), None);
@@ -387,7 +387,7 @@ mod tests {
             .spawn()
             .unwrap();
         let record = Record::of(child.id(), LAYOUT).unwrap();
-        dir.lock().unwrap().keep(&record).unwrap();
+        dir.lock().unwrap().save(&record).unwrap();
         assert_eq!(dir.running().unwrap(), Some(record.clone()));
         record.end().unwrap();
         assert_eq!(dir.running().unwrap(), None);

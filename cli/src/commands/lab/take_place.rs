@@ -29,7 +29,7 @@ pub(crate) fn run_as(args: &RunAsArgs) -> Result<()> {
     };
     if let Err(error) = &result {
         // One line, whatever the error holds.
-        tell(&format!("error {error:#}").replace('\n', " "))?;
+        report(&format!("error {error:#}").replace('\n', " "))?;
     }
     result
 }
@@ -53,7 +53,7 @@ fn outside(args: &RunAsArgs) -> Result<()> {
         .current_dir("/")
         .spawn()
         .context("cannot start the weft program in new namespaces")?;
-    tell(&format!("spawned {}", child.id()))
+    report(&format!("spawned {}", child.id()))
 }
 
 fn inside(args: &RunAsArgs) -> Result<()> {
@@ -61,7 +61,7 @@ fn inside(args: &RunAsArgs) -> Result<()> {
         bail!("{} was left alone before it began", args.place);
     }
     set_up(args.place, args.layout)?;
-    tell("ready")?;
+    report("ready")?;
     if args.place == Place::Lan {
         lan::exit_with_parent();
     }
@@ -89,7 +89,7 @@ async fn set_up_container(container: Place) -> Result<()> {
     Ok(Netlink::new()?.set_up("lo").await?)
 }
 
-fn tell(line: &str) -> Result<()> {
+fn report(line: &str) -> Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{line}")
         .and_then(|()| out.flush())

@@ -53,7 +53,7 @@ pub(crate) struct Attached {
 /// How long routers may take to connect, and containers to reach each other: a base time, plus some per host.
 const SETTLE_WITHIN: Duration = Duration::from_secs(30);
 const SETTLE_EACH: Duration = Duration::from_secs(1);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Rising {
     /// Makes hosts and containers; none if a lab of this name is up already.
@@ -144,7 +144,7 @@ impl Rising {
                         connections.trim_end()
                     );
                 }
-                thread::sleep(LOOK_AGAIN);
+                thread::sleep(POLL_INTERVAL);
             }
         }
         Ok(())
@@ -182,7 +182,7 @@ impl Rising {
             if matrix.is_full() || Instant::now() > deadline {
                 return Ok(matrix);
             }
-            thread::sleep(LOOK_AGAIN);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -220,7 +220,7 @@ fn spawn(
     let record = Record::of(spawned.pid, layout).context("the lab ended as soon as it began")?;
     *known = Some(record.clone());
     interruption.take_down(&locked.dir, &record);
-    locked.keep(&record)?;
+    locked.save(&record)?;
     spawned.go()?;
     Ok((record, spawned.ready()?))
 }

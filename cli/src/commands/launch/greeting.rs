@@ -61,11 +61,11 @@ fn outcome(target: &TargetStatus) -> String {
 
 fn words(report: &Report) -> Vec<String> {
     let router = &report.router;
-    let said = |warning: &&String| {
+    let message = |warning: &&String| {
         let copy = report.copied_state.as_ref();
         *warning == OPEN || copy.is_some_and(|kept| warning.contains(kept.as_str()))
     };
-    let warnings = report.warnings.iter().filter(|warning| !said(warning));
+    let warnings = report.warnings.iter().filter(|warning| !message(warning));
     let mut words: Vec<String> = warnings.cloned().collect();
     let connected: Vec<&str> = router
         .target_status
@@ -162,7 +162,7 @@ mod tests {
     fn each_peer_is_told_of_in_words() {
         let h1 = target("h1");
         let gone = "cannot resolve h1".to_owned();
-        for (target, said) in [
+        for (target, message) in [
             (
                 TargetStatus {
                     connected: true,
@@ -179,7 +179,7 @@ mod tests {
             ),
             (h1, "not yet: h1 has not answered; it is tried again"),
         ] {
-            assert_eq!(outcome(&target), said);
+            assert_eq!(outcome(&target), message);
         }
     }
 
@@ -212,10 +212,13 @@ mod tests {
     fn a_first_router_says_how_others_join_and_a_second_whom_it_joined() {
         let mut report = fresh();
         report.warnings = vec![OPEN.to_owned(), "the range overlaps".to_owned()];
-        let said = words(&report);
-        assert_eq!(said.len(), 2);
-        assert_eq!(said[0], "the range overlaps");
-        assert!(said[1].contains("on other hosts: weft launch "), "{said:?}");
+        let message = words(&report);
+        assert_eq!(message.len(), 2);
+        assert_eq!(message[0], "the range overlaps");
+        assert!(
+            message[1].contains("on other hosts: weft launch "),
+            "{message:?}"
+        );
         report.router.target_status = vec![TargetStatus {
             connected: true,
             ..target("h2")

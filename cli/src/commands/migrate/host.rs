@@ -98,9 +98,12 @@ async fn launch(client: &Client, command: &mut Command) -> anyhow::Result<()> {
         let ended = child.try_wait().context(NOT_STARTED)?;
         if ended.is_some() || begin.elapsed() > START_TIMEOUT {
             let _ = child.kill();
-            let mut said = String::new();
-            let _ = child.stderr.take().map(|mut e| e.read_to_string(&mut said));
-            bail!("{NOT_STARTED}: {}", said.trim());
+            let mut message = String::new();
+            let _ = child
+                .stderr
+                .take()
+                .map(|mut e| e.read_to_string(&mut message));
+            bail!("{NOT_STARTED}: {}", message.trim());
         }
         sleep(POLL).await;
     }
@@ -110,7 +113,7 @@ async fn launch(client: &Client, command: &mut Command) -> anyhow::Result<()> {
 }
 
 /// Starts the process that synchronizes the names of both networks.
-pub(super) fn keep_names(client: &Client) {
+pub(super) fn start_name_sync(client: &Client) {
     let mut command = program(client);
     command.args(["migrate", "names"]).stderr(Stdio::null());
     // If this fails, containers can still reach each other by address.

@@ -68,14 +68,14 @@ pub(super) async fn run(caller: &mut Caller, step: Step) -> Done {
         Step::Back => move_back(caller).await,
         Step::Finish => finish_migration(caller).await,
         Step::Names => {
-            names::keep(&caller.client, &WeaveNet::of_host()).await;
+            names::sync(&caller.client, &WeaveNet::of_host()).await;
             Ok(())
         }
     }
 }
 
 async fn start_migration(caller: &mut Caller) -> anyhow::Result<()> {
-    let found = Found::look().await?;
+    let found = Found::detect().await?;
     let port = found.report.router.port + PORT_STEP;
     match caller.client.network().await {
         // Again after a restart of the host, or of Weave Net.
@@ -86,7 +86,7 @@ async fn start_migration(caller: &mut Caller) -> anyhow::Result<()> {
     let links = Netlink::new()?;
     let list = bridge_link::list_beside(caller.client.socket());
     bridge_link::join(&links, &list, (SECOND_BRIDGE, BRIDGE)).await?;
-    host::keep_names(&caller.client);
+    host::start_name_sync(&caller.client);
     let others = found.report.neighbours();
     caller.explain(&[format!(
         "this host is in both networks now. On each other host ({}), one after the other: `weft migrate move HOST:{port}`, where HOST is this one; then here: `weft migrate finish`",
@@ -97,7 +97,7 @@ async fn start_migration(caller: &mut Caller) -> anyhow::Result<()> {
 
 async fn move_host(caller: &mut Caller, first: &str) -> anyhow::Result<()> {
     ensure!(caller.client.network().await.is_err(), RUNNING);
-    let found = Found::look().await?;
+    let found = Found::detect().await?;
     let first = match first.rsplit_once(':') {
         Some(_) => first.to_owned(),
         None => format!("{first}:{}", found.report.router.port + PORT_STEP),
@@ -118,7 +118,7 @@ async fn finish_migration(caller: &mut Caller) -> anyhow::Result<()> {
         .ok()
         .filter(|report| report.network.bridge == SECOND_BRIDGE)
         .context("`weft migrate start` was not run on this host")?;
-    let found = Found::look().await?;
+    let found = Found::detect().await?;
     let left = found.report.neighbours();
     ensure!(
         left.is_empty(),
@@ -203,7 +203,7 @@ struct Found {
 }
 
 impl Found {
-    async fn look() -> anyhow::Result<Self> {
+    async fn detect() -> anyhow::Result<Self> {
         let weave = WeaveNet::of_host();
         let docker = Docker::open_at(DOCKER_SOCKET.as_ref()).await?;
         let service = docker

@@ -26,7 +26,7 @@ const OVER: Duration = Duration::from_secs(120);
 type Record = (String, IpAddr);
 
 /// Keeps both tables in sync while both routers run, unless another process already does.
-pub(super) async fn keep(router: &Client, weave: &WeaveNet) {
+pub(super) async fn sync(router: &Client, weave: &WeaveNet) {
     let lock = File::create(router.socket().with_file_name("migrate.lock"));
     let Some(_lock) = lock.ok().filter(|lock| try_lock(lock).unwrap_or(false)) else {
         return;
@@ -67,7 +67,7 @@ async fn exchange(router: &Client, weave: &WeaveNet) -> anyhow::Result<()> {
             .filter(move |name| (name.container == OURS) == ours)
             .filter_map(|name| Some((name.hostname.clone(), name.address.parse().ok()?)))
     };
-    let (told, theirs): (BTreeSet<Record>, BTreeSet<Record>) =
+    let (published, theirs): (BTreeSet<Record>, BTreeSet<Record>) =
         (of(true).collect(), of(false).collect());
 
     let holder = ContainerId::new(THEIRS).unwrap_or_else(|_| ContainerId::external());
@@ -92,10 +92,13 @@ async fn exchange(router: &Client, weave: &WeaveNet) -> anyhow::Result<()> {
         router.add_name(&new).await?;
     }
     let path = |(name, addr): &Record| format!("/name/{OURS}/{addr}?fqdn={name}");
-    for gone in told.difference(&own) {
+    for gone in published.difference(&own) {
         weave.call("DELETE", &path(gone)).await?;
     }
-    for new in own.difference(&told).filter(|new| !theirs.contains(new)) {
+    for new in own
+        .difference(&published)
+        .filter(|new| !theirs.contains(new))
+    {
         weave.call("PUT", &path(new)).await?;
     }
     Ok(())

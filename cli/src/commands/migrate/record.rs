@@ -29,20 +29,20 @@ impl Record {
             fs::create_dir_all(DEFAULT_STATE_DIR)?;
             fs::write(path(), serde_json::to_vec_pretty(self)?)
         };
-        written().with_context(not_kept)
+        written().with_context(not_saved)
     }
 
     /// None if this host was not moved.
     pub(super) fn read() -> anyhow::Result<Option<Self>> {
         let text = match fs::read(path()) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.with_context(not_kept)?,
+            read => read.with_context(not_saved)?,
         };
-        serde_json::from_slice(&text).with_context(not_kept)
+        serde_json::from_slice(&text).with_context(not_saved)
     }
 
     pub(super) fn remove(&self) -> anyhow::Result<()> {
-        fs::remove_file(path()).with_context(not_kept)
+        fs::remove_file(path()).with_context(not_saved)
     }
 }
 
@@ -51,6 +51,6 @@ pub(super) fn path() -> PathBuf {
     Path::new(DEFAULT_STATE_DIR).join(FILE)
 }
 
-fn not_kept() -> String {
+fn not_saved() -> String {
     format!("cannot keep {} for the way back", path().display())
 }

@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn what_is_no_manifest_is_said_with_its_file() {
-        for (text, said) in [
+        for (text, message) in [
             ("", "there is no policy in p.yaml"),
             ("a: 1\nb: ]", "p.yaml:2: not valid YAML"),
             ("a: 1\n1: 2", "p.yaml:2: a key is not a string"),
@@ -283,7 +283,7 @@ mod tests {
             ),
         ] {
             let error = values(text).unwrap_err().to_string();
-            assert!(error.starts_with(said), "{error}");
+            assert!(error.starts_with(message), "{error}");
         }
     }
 }

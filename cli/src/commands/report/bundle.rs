@@ -82,10 +82,13 @@ async fn everything(client: &Client) -> String {
     add("weft", env!("CARGO_PKG_VERSION"));
     let survey = client.survey().await;
     let check = |survey: &Survey| Outcome::new(survey.clone()).text(Paint::Plain);
-    add("weft check", &said(survey.as_ref().map(check)));
-    add("weft report", &said(client.status().await.map(json)));
-    add("what each host says", &said(survey.map(json)));
-    add("metrics", &said(client.metrics().await));
+    add("weft check", &text_or_error(survey.as_ref().map(check)));
+    add(
+        "weft report",
+        &text_or_error(client.status().await.map(json)),
+    );
+    add("what each host says", &text_or_error(survey.map(json)));
+    add("metrics", &text_or_error(client.metrics().await));
     for command in COMMANDS {
         add(command, &output(command));
     }
@@ -93,10 +96,10 @@ async fn everything(client: &Client) -> String {
 }
 
 fn json(value: impl serde::Serialize) -> String {
-    said(serde_json::to_string_pretty(&value))
+    text_or_error(serde_json::to_string_pretty(&value))
 }
 
-fn said<E: std::fmt::Display>(result: Result<String, E>) -> String {
+fn text_or_error<E: std::fmt::Display>(result: Result<String, E>) -> String {
     result.unwrap_or_else(|error| format!("unavailable: {error}"))
 }
 

@@ -27,7 +27,7 @@ use weft_linux::vxlan::guard;
 use weft_linux::{Netlink, bridge_link, container_rules, forward, masquerade, ownership, ruleset};
 
 use crate::caller::{Caller, Done};
-use crate::commands::env::{DOCKER_SOCKET, way_back, way_to_docker};
+use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
 use crate::commands::setup::docker::still_used;
 use crate::commands::stop::wait_until_stopped;
 use crate::flag_parsers::{
@@ -97,11 +97,11 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
     let _ = own_socket::remove(client.socket());
     let lock = lock(&args.state_dir).await?;
     let proxy = socket_beside(client.socket());
-    let docker = way_to_docker(&proxy);
+    let docker = docker_socket(&proxy);
     notes.extend(end_plugin(&args.plugin_socket, args.bridge.as_str(), docker).await?);
     // The proxy outlives the router. Our own Docker calls may have used it up to this point.
     place::clear(&proxy);
-    notes.extend(way_back(client.socket()));
+    notes.extend(restore_advice(client.socket()));
     notes.extend(remove_links(args).await?);
     if foreign_state::is_foreign(&args.state_dir.join(STATE_FILE)) {
         let dir = args.state_dir.display();

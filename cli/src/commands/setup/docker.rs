@@ -114,13 +114,13 @@ async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyho
     let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
     let users = setup::users_of_runtime(config, &daemon).await;
     let undo = Undo::plan(config, &resolver, !users.is_empty())?;
-    let told = if undo.write_for_reload()? {
+    let reloaded = if undo.write_for_reload()? {
         forgotten(dockerd, &daemon, !users.is_empty()).await
     } else {
         Ok(None)
     };
-    let told = match told {
-        Ok(told) => told,
+    let reloaded = match reloaded {
+        Ok(reloaded) => reloaded,
         Err(error) => {
             undo.give_up()?;
             return Err(error);
@@ -128,7 +128,7 @@ async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyho
     };
     let other_servers = undo.other_servers();
     let mut notes = vec![written(config, &undo.finish()?)];
-    notes.extend(told.map(str::to_owned));
+    notes.extend(reloaded.map(str::to_owned));
     if let Some(others) = other_servers {
         if dockerd.is_some() {
             notes.push(ASKED_UNTIL_RESTART.to_owned());
@@ -141,7 +141,7 @@ async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyho
             ));
         }
     }
-    let forgotten = told != Some(FORGOTTEN_LATER);
+    let forgotten = reloaded != Some(FORGOTTEN_LATER);
     Ok(Undone {
         notes,
         users,

@@ -91,7 +91,7 @@ async fn make_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
 /// Exposes the host as soon as a router is running and has an address for it.
 async fn expose_gateway(caller: &mut Caller) -> Done {
     let client = caller.client.clone();
-    let mut told = String::new();
+    let mut reported = String::new();
     loop {
         let exposing = expose(&client, &[], None, Masquerade::Containers);
         let exposed = patiently(caller, async || Some(ContainerId::expose()), exposing).await;
@@ -104,11 +104,11 @@ async fn expose_gateway(caller: &mut Caller) -> Done {
             return Err(error);
         }
         let why = error.to_string();
-        if why != told {
+        if why != reported {
             caller
                 .output
                 .note(&format!("waiting for the router: {why}"));
-            told = why;
+            reported = why;
         }
         sleep(RETRY).await;
     }

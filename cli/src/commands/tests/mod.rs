@@ -17,7 +17,7 @@ use weft_api::routes;
 use super::*;
 use crate::commands::password::spelled;
 use crate::exit;
-use crate::testing::{assert_kept, busy, fresh};
+use crate::testing::{assert_snapshot, busy, fresh};
 
 #[derive(Debug, Parser)]
 struct Weft {
@@ -37,7 +37,7 @@ struct Ended {
 async fn weft(socket: &Path, args: &str) -> Ended {
     let args = ["weft"].into_iter().chain(args.split_whitespace());
     let weft = Weft::try_parse_from(args).unwrap();
-    let (output, results, remarks) = Output::kept(weft.global.json);
+    let (output, results, remarks) = Output::captured(weft.global.json);
     let client = Client::new(socket);
     let mut caller = Caller { client, output };
     let done = weft.command.dispatch(&mut caller).await;
@@ -122,9 +122,9 @@ async fn a_shell_that_evaluates_env_fails_where_no_proxy_is() {
 async fn text_and_json_are_two_forms_of_one_answer() {
     let (_dir, socket) = serve(busy_router());
     let ended = weft(&socket, "status").await;
-    assert_kept("status-busy.txt", &ended.results);
+    assert_snapshot("status-busy.txt", &ended.results);
     let ended = weft(&socket, "--json status").await;
-    assert_kept("status-busy.json", &ended.results);
+    assert_snapshot("status-busy.json", &ended.results);
     assert_eq!(weft(&socket, "report").await.results, ended.results);
     let ended = weft(&socket, "status connections --json").await;
     let connections: Value = serde_json::from_str(&ended.results).unwrap();

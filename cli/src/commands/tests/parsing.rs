@@ -5,7 +5,7 @@ use clap::{CommandFactory, Parser};
 use crate::LaunchArgs;
 use crate::commands::attach::AddressOrTarget;
 use crate::commands::*;
-use crate::testing::assert_kept;
+use crate::testing::assert_snapshot;
 
 /// One Ethernet for containers on many hosts
 #[derive(Debug, Parser)]
@@ -49,7 +49,7 @@ fn the_help_texts() {
         text.push_str("\n----------------------------------------\n");
         text.push_str(&own(sub.clone()).render_long_help().to_string());
     }
-    assert_kept("help.txt", &text);
+    assert_snapshot("help.txt", &text);
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_short_h_gives_a_name_where_weave_net_had_it() {
 
 #[test]
 fn mistakes_are_explained() {
-    for (args, said) in [
+    for (args, message) in [
         ("attach", "CONTAINER"),
         (
             "attach net:web c1",
@@ -101,7 +101,7 @@ fn mistakes_are_explained() {
         ("dns-add", "IP|TARGET"),
     ] {
         let error = parse(args).unwrap_err().to_string();
-        assert!(error.contains(said), "{args}: {error}");
+        assert!(error.contains(message), "{args}: {error}");
     }
 }
 

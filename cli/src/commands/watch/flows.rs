@@ -74,14 +74,14 @@ impl Flows {
         let (flow, sign) = read(frame)?;
         let answered = self.asked.get_mut(&flow.back());
         match (sign, answered) {
-            (Sign::Answer | Sign::Refusal | Sign::Either, Some((since, told))) => {
+            (Sign::Answer | Sign::Refusal | Sign::Either, Some((since, reported))) => {
                 let verdict = match sign {
                     Sign::Refusal => Verdict::Refused,
                     Sign::Question | Sign::Either | Sign::Answer => {
                         Verdict::Answered(now.saturating_duration_since(*since))
                     }
                 };
-                let first = !std::mem::replace(told, true);
+                let first = !std::mem::replace(reported, true);
                 (first && flow.protocol != Protocol::Arp).then_some((flow.back(), verdict))
             }
             (Sign::Question | Sign::Either, _) => {
@@ -102,9 +102,9 @@ impl Flows {
     /// Returns the flows that timed out. Call it a few times per second.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Vec<Flow> {
         let mut silent = Vec::new();
-        self.asked.retain(|flow, (since, told)| {
+        self.asked.retain(|flow, (since, reported)| {
             let age = now.saturating_duration_since(*since);
-            if age >= ANSWER_TIMEOUT && !std::mem::replace(told, true) {
+            if age >= ANSWER_TIMEOUT && !std::mem::replace(reported, true) {
                 silent.push(*flow);
             }
             age < FORGOTTEN
@@ -267,13 +267,13 @@ mod tests {
         assert_eq!(flows.handle(&answer, now), None, "nobody asked");
         assert_eq!(flows.handle(&question(1000), now), None);
         let verdict = Verdict::Answered(Duration::from_millis(3));
-        let told = Some((flow(Protocol::Tcp, (1000, 80)), verdict));
-        assert_eq!(flows.handle(&answer, later), told);
+        let reported = Some((flow(Protocol::Tcp, (1000, 80)), verdict));
+        assert_eq!(flows.handle(&answer, later), reported);
         assert_eq!(flows.handle(&answer, later), None);
         assert_eq!(flows.handle(&question(1001), now), None);
         let refusal = tcp((SERVER, 80), (CLIENT, 1001), RST | ACK);
-        let told = Some((flow(Protocol::Tcp, (1001, 80)), Verdict::Refused));
-        assert_eq!(flows.handle(&refusal, later), told);
+        let reported = Some((flow(Protocol::Tcp, (1001, 80)), Verdict::Refused));
+        assert_eq!(flows.handle(&refusal, later), reported);
     }
 
     #[test]
@@ -283,8 +283,8 @@ mod tests {
         assert_eq!(flows.handle(&ping, now), None);
         assert_eq!(flows.handle_timeout(now + Duration::from_secs(2)), []);
         let after = |seconds| now + Duration::from_secs(seconds);
-        let told = [flow(Protocol::Ping, (7, 7))];
-        assert_eq!(flows.handle_timeout(after(3)), told);
+        let reported = [flow(Protocol::Ping, (7, 7))];
+        assert_eq!(flows.handle_timeout(after(3)), reported);
         assert_eq!(flows.handle(&ping, after(4)), None);
         assert_eq!(flows.handle_timeout(after(8)), []);
         assert_eq!(flows.handle_timeout(after(61)), []);
@@ -297,10 +297,10 @@ mod tests {
         let datagram = udp((500, 53));
         assert_eq!(flows.handle(&datagram, now), None);
         let unreachable = [&[3, 3, 0, 0, 0, 0, 0, 0], &datagram[14..42]].concat();
-        let told = Some((flow(Protocol::Udp, (500, 53)), Verdict::Refused));
+        let reported = Some((flow(Protocol::Udp, (500, 53)), Verdict::Refused));
         assert_eq!(
             flows.handle(&ip(SERVER, CLIENT, 1, &unreachable), now),
-            told
+            reported
         );
         assert_eq!(flows.handle(&[], now), None);
         assert_eq!(flows.handle(&[0xff; 100], now), None);

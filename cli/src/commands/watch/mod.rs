@@ -103,7 +103,7 @@ pub async fn watch(
     let mut frames = Frames::open(Detail::WhoTalks, &report).await?;
     let mut flows = Flows::default();
     let mut reasons = JoinSet::new();
-    let mut looks = interval(LOOK_INTERVAL);
+    let mut looks = interval(POLL_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut refresh = interval(NAMES_INTERVAL);
     refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -225,7 +225,7 @@ const ANSWERED: &str = "answered";
 /// The display name of the resolver's address.
 const RESOLVER: &str = "resolver";
 /// How often to check for unanswered flows.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often names and ports are read again.
 const NAMES_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent diagnoses.

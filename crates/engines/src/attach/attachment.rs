@@ -50,7 +50,7 @@ pub(crate) struct InterfaceRequest<'a> {
     /// Bits a second; none = what its label says.
     pub(crate) bandwidth: Option<u64>,
     /// Whether frames that it sends may come back to it.
-    pub(crate) reflect: bool,
+    pub(crate) hairpin: bool,
 }
 
 /// The names to register.
@@ -311,7 +311,7 @@ impl<'a> Attachment<'a> {
             routes,
             // The cleanup of dead containers uses this note to see that the container still exists.
             note: container.to_string(),
-            reflect: self.wanted.reflect,
+            reflect: self.wanted.hairpin,
         })
     }
 

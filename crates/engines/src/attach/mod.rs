@@ -183,7 +183,7 @@ pub async fn attach_found(
         engine_labels: docker.map(|docker| docker.labels.clone()),
         operator_labels: Some(options.labels.clone()).filter(|labels| !labels.is_empty()),
         bandwidth: options.bandwidth,
-        reflect: false,
+        hairpin: false,
     };
     let selected = if options.labels.is_empty() {
         relabel::Selected::default()
@@ -499,10 +499,10 @@ mod tests {
                 .unwrap();
             let same = specs(&["10.32.7.7/16"]);
             let refused = attach(&router.client, target, &same, &on_blue).await;
-            let said = refused.unwrap_err().to_string();
+            let message = refused.unwrap_err().to_string();
             assert!(
-                said.contains("interface ethwe on another network"),
-                "{said}"
+                message.contains("interface ethwe on another network"),
+                "{message}"
             );
             assert_eq!((router.held().len(), router.books().users.len()), (1, 0));
 

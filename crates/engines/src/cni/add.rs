@@ -37,7 +37,7 @@ pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result
         engine_labels: config.labels(call),
         operator_labels: None,
         bandwidth: None,
-        reflect: config.services,
+        hairpin: config.services,
     };
     make_ranges(client, &addresses).await?;
     let gateways = if default.gateways.len() == usable_subnets(&default, has_ipv6()).len() {

@@ -232,11 +232,11 @@ impl Config {
             (POD_NAME_LABEL, "K8S_POD_NAME"),
             (POD_UID_LABEL, "K8S_POD_UID"),
         ];
-        let told = labels.into_iter().filter_map(|(label, arg)| {
+        let given = labels.into_iter().filter_map(|(label, arg)| {
             let value = call.args.get(arg).filter(|value| !value.is_empty())?;
             Some((label.to_owned(), value.clone()))
         });
-        Some(told.collect())
+        Some(given.collect())
     }
 }
 

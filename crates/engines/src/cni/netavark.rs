@@ -276,8 +276,8 @@ mod tests {
                 "--route",
             ),
         ] {
-            let said = create(&wrong.to_string()).unwrap_err().to_string();
-            assert!(said.contains(named), "{said}");
+            let message = create(&wrong.to_string()).unwrap_err().to_string();
+            assert!(message.contains(named), "{message}");
         }
     }
 }

@@ -112,7 +112,7 @@ fn libraries(maps: &str, program: &Path) -> BTreeSet<PathBuf> {
 
 /// Which of the libraries starts the program and loads the others.
 fn loader(libraries: &BTreeSet<PathBuf>) -> Option<String> {
-    let names = libraries
+    let mut names = libraries
         .iter()
         .filter_map(|path| path.file_name()?.to_str());
     names

@@ -203,7 +203,7 @@ impl Docker {
         let filters = json!({ "type": ["container", "network"], "event": EVENTS });
         let events = self.get(&format!("/events?filters={}", escape(&filters.to_string())));
         let each = move |message| {
-            if let Some(event) = told(message) {
+            if let Some(event) = relevant_event(message) {
                 heard(event);
             }
         };
@@ -236,7 +236,7 @@ impl Docker {
 }
 
 /// Translates a Docker event, if it is relevant.
-fn told(mut event: EventMessage) -> Option<Event> {
+fn relevant_event(mut event: EventMessage) -> Option<Event> {
     let container = || ContainerId::new(event.actor.id).ok();
     match (event.kind.as_str(), event.action.as_str()) {
         ("network", "create" | "destroy") => Some(Event::Network),
@@ -320,7 +320,7 @@ pub(crate) fn container(
     }
     let ends = found.network_settings.networks.into_values();
     let aliases = ends.flat_map(|end| aliases_at(end.endpoint_id, end.aliases));
-    let told = NameSources {
+    let sources = NameSources {
         id: &found.id,
         name: &found.name,
         hostname: found.config.hostname,
@@ -329,7 +329,7 @@ pub(crate) fn container(
         labels,
     };
     Ok(DockerContainer {
-        names: told.names(),
+        names: sources.names(),
         id: ContainerId::new(found.id)?,
         pid: pid.filter(|pid| state.running && *pid > 0),
     })

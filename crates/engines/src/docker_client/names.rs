@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn names_docker_made_of_the_id_are_left_out() {
-        let told = |hostname: &str| NameSources {
+        let sources = |hostname: &str| NameSources {
             id: ID,
             name: "/web",
             hostname: hostname.to_owned(),
@@ -126,11 +126,11 @@ mod tests {
             aliases: vec![(String::new(), ID[..12].to_owned())],
             labels: BTreeMap::new(),
         };
-        assert_eq!(told(&ID[..12]).names().hostname, None);
-        assert_eq!(told(ID).names().hostname, None);
-        assert_eq!(told("1f0").names().hostname.as_deref(), Some("1f0"));
-        assert_eq!(told("").names().hostname, None);
-        let chosen = told("1f0e9c2b7a5f").names();
+        assert_eq!(sources(&ID[..12]).names().hostname, None);
+        assert_eq!(sources(ID).names().hostname, None);
+        assert_eq!(sources("1f0").names().hostname.as_deref(), Some("1f0"));
+        assert_eq!(sources("").names().hostname, None);
+        let chosen = sources("1f0e9c2b7a5f").names();
         assert_eq!(chosen.hostname.as_deref(), Some("1f0e9c2b7a5f"));
         assert!(chosen.aliases.is_empty());
     }
@@ -139,7 +139,7 @@ mod tests {
     fn a_one_off_is_not_its_service_and_one_of_a_stack_is_known_without_it() {
         let names = |labels: &[(&str, &str)]| {
             let labels = labels.iter();
-            let told = NameSources {
+            let sources = NameSources {
                 id: ID,
                 name: "/c1",
                 hostname: String::new(),
@@ -149,7 +149,7 @@ mod tests {
                     .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
                     .collect(),
             };
-            crate::attach::names::of_container(&told.names(), "local")
+            crate::attach::names::of_container(&sources.names(), "local")
         };
         for (one_off, expected) in [
             ("False", &["c1.local", "web.local"][..]),

@@ -389,7 +389,7 @@ async fn remove_names(
                 .is_some_and(|wanted| *wanted != name.container)
             || filter.addr.is_some_and(|wanted| wanted != name.addr)
     };
-    books.keep_suspended_names(stays);
+    books.retain_suspended_names(stays);
     let before = books.names.len();
     books.names.retain(|name| filter.suspended || stays(name));
     let removed = u64::try_from(before - books.names.len()).unwrap();
@@ -410,10 +410,10 @@ async fn bind(State(books): State<Shared>, Json(binding): Json<Bind>) -> Respons
 async fn set_labels(
     State(books): State<Shared>,
     Path(id): Path<ContainerId>,
-    Json(told): Json<SetLabels>,
+    Json(request): Json<SetLabels>,
 ) {
-    let told = told.engine.unwrap_or_default();
-    books.lock().unwrap().labels.insert(id, told);
+    let request = request.engine.unwrap_or_default();
+    books.lock().unwrap().labels.insert(id, request);
 }
 
 async fn unbind(State(books): State<Shared>, Json(gone): Json<Unbind>) -> StatusCode {

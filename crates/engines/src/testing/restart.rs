@@ -29,10 +29,10 @@ pub(super) fn routes() -> Router<Shared> {
 async fn keep(
     State(books): State<Shared>,
     Path(id): Path<ContainerId>,
-    Json(told): Json<Attachment>,
+    Json(request): Json<Attachment>,
 ) -> StatusCode {
     let kept = &mut books.lock().unwrap().kept.attachments;
-    kept.entry(id).or_default().push(told);
+    kept.entry(id).or_default().push(request);
     StatusCode::NO_CONTENT
 }
 
@@ -51,11 +51,11 @@ async fn attachments(
 async fn suspend_names(
     State(books): State<Shared>,
     Path(id): Path<ContainerId>,
-    Json(told): Json<SuspendNames>,
+    Json(request): Json<SuspendNames>,
 ) -> StatusCode {
     let mut books = books.lock().unwrap();
     let mut gone = take_names(&mut books.names, &id);
-    gone.retain(|name| !told.of_engine.contains(&name.name));
+    gone.retain(|name| !request.of_engine.contains(&name.name));
     books.kept.names.extend(gone);
     StatusCode::NO_CONTENT
 }
@@ -73,7 +73,7 @@ impl Books {
     }
 
     /// Forgets what stopped containers would get back, but for these names.
-    pub(super) fn keep_suspended_names(&mut self, stays: impl Fn(&AddName) -> bool) {
+    pub(super) fn retain_suspended_names(&mut self, stays: impl Fn(&AddName) -> bool) {
         self.kept.names.retain(stays);
     }
 }

@@ -207,12 +207,12 @@ impl<'a> Machine<'a> {
         if output.status.success() {
             return Ok(printed);
         }
-        let mut said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        let mut stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         // What `timeout` exits with.
         if output.status.code() == Some(124) {
-            said.push_str("\nit did not end in time");
+            stderr.push_str("\nit did not end in time");
         }
-        Err(failed(format!("{script}\n{printed}\n{said}")))
+        Err(failed(format!("{script}\n{printed}\n{stderr}")))
     }
 
     /// The command that opens a shell there.

@@ -49,12 +49,12 @@ impl Site<'_> {
         let package = package::deb()?;
         self.on_all(|machine| {
             machine.put(&package, "weft.deb")?;
-            let said = machine.sh(INSTALL)?;
-            let advice = said
+            let printed = machine.sh(INSTALL)?;
+            let advice = printed
                 .lines()
                 .find_map(|line| line.split_once("until you run: "));
             let (_, advice) =
-                advice.ok_or_else(|| format!("it does not say what to do:\n{said}"))?;
+                advice.ok_or_else(|| format!("it does not say what to do:\n{printed}"))?;
             machine.sh(advice).map(drop)
         })?;
         for at in 0..self.machines.len() {

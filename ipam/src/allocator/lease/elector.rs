@@ -68,7 +68,7 @@ impl Allocator {
             self.renewals.by_peer.clear();
             self.lease.clear();
         }
-        if (other_ring || changed) && self.config.rules.keep(Rule::Recount) {
+        if (other_ring || changed) && self.config.rules.is_enforced(Rule::Recount) {
             self.renewals.since = self.clock.uptime(now);
         }
         self.renewals.of = Some((id, electors));
@@ -114,8 +114,11 @@ impl Allocator {
         }
         let nonce = renewal.nonce;
         let message = if self.may_acknowledge(from, ring) {
-            let tell = self.note_renewal(from, renewal, now);
-            ElectorMessage::Acked { nonce, tell }
+            let wants_addresses = self.note_renewal(from, renewal, now);
+            ElectorMessage::Acked {
+                nonce,
+                wants_addresses,
+            }
         } else {
             ElectorMessage::Refused { nonce }
         };
@@ -125,10 +128,10 @@ impl Allocator {
     fn may_acknowledge(&self, from: PeerName, ring: &Ring) -> bool {
         let rules = self.config.rules;
         let electors_stay = self.takeover.electors_stay(&ring.electorate().electors());
-        if !electors_stay && rules.keep(Rule::Outcome) {
+        if !electors_stay && rules.is_enforced(Rule::Outcome) {
             return false;
         }
-        if !rules.keep(Rule::Refusal) {
+        if !rules.is_enforced(Rule::Refusal) {
             return true;
         }
         let owned = ring.owned_by(from);

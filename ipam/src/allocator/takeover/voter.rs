@@ -36,7 +36,7 @@ impl Allocator {
         if decision.taken.contains(&self.config.us) {
             return false;
         }
-        if !self.config.rules.keep(Rule::TakeoverAge) {
+        if !self.config.rules.is_enforced(Rule::TakeoverAge) {
             return true;
         }
         let ring = self.ring.as_ref();

@@ -254,16 +254,16 @@ mod tests {
         local_macs.register(key(1), vec![ip(1)]).unwrap();
         local_macs.handle_placed(key(1), Some(Location::Local), start());
         assert_eq!(
-            told(&mut local_macs),
+            drain_events(&mut local_macs),
             [publish(1, Kind::Registered, &[ip(1)])]
         );
         assert_eq!(local_macs.poll_timeout(), None);
         local_macs.register(key(1), vec![ip(1), ip(2)]).unwrap();
         let both = publish(1, Kind::Registered, &[ip(1), ip(2)]);
-        assert_eq!(told(&mut local_macs), [both]);
+        assert_eq!(drain_events(&mut local_macs), [both]);
         local_macs.forget(key(1));
         local_macs.forget(key(1));
-        assert_eq!(told(&mut local_macs), [withdraw(1)]);
+        assert_eq!(drain_events(&mut local_macs), [withdraw(1)]);
     }
 
     #[test]
@@ -276,13 +276,16 @@ mod tests {
             &ports(&[(1, 7)]),
             start() + PUBLISH_DELAY / 2,
         );
-        assert_eq!(told(&mut local_macs), []);
+        assert_eq!(drain_events(&mut local_macs), []);
         assert!(local_macs.is_due(start() + PUBLISH_DELAY));
         answer(&mut local_macs, &ports(&[(1, 7)]), start() + PUBLISH_DELAY);
-        assert_eq!(told(&mut local_macs), [publish(1, Kind::Learned, &[])]);
+        assert_eq!(
+            drain_events(&mut local_macs),
+            [publish(1, Kind::Learned, &[])]
+        );
         assert_eq!(local_macs.poll_timeout(), None);
         local_macs.handle_placed(key(1), None, start() + PUBLISH_DELAY);
-        assert_eq!(told(&mut local_macs), [withdraw(1)]);
+        assert_eq!(drain_events(&mut local_macs), [withdraw(1)]);
         local_macs.check();
     }
 
@@ -293,7 +296,7 @@ mod tests {
         local_macs.handle_placed(key(1), Some(elsewhere()), start() + PUBLISH_DELAY / 2);
         assert!(!local_macs.is_due(start() + PUBLISH_DELAY));
         answer(&mut local_macs, &ports(&[(1, 7)]), start() + PUBLISH_DELAY);
-        assert_eq!(told(&mut local_macs), []);
+        assert_eq!(drain_events(&mut local_macs), []);
     }
 
     #[test]
@@ -301,11 +304,14 @@ mod tests {
         let mut local_macs = LocalMacs::default();
         local_macs.handle_placed(key(1), Some(Location::Local), start());
         answer(&mut local_macs, &ports(&[(2, 7)]), start() + PUBLISH_DELAY);
-        assert_eq!(told(&mut local_macs), []);
+        assert_eq!(drain_events(&mut local_macs), []);
         let again = start() + PUBLISH_DELAY + RETRY_DELAY;
         assert_eq!(local_macs.poll_timeout().unwrap().0, again);
         answer(&mut local_macs, &ports(&[(1, 7)]), again);
-        assert_eq!(told(&mut local_macs), [publish(1, Kind::Learned, &[])]);
+        assert_eq!(
+            drain_events(&mut local_macs),
+            [publish(1, Kind::Learned, &[])]
+        );
     }
 
     #[test]
@@ -318,7 +324,7 @@ mod tests {
             publish(1, Kind::Learned, &[]),
             publish(1, Kind::Registered, &[ip(1)]),
         ];
-        assert_eq!(told(&mut local_macs), expected);
+        assert_eq!(drain_events(&mut local_macs), expected);
         local_macs.check();
     }
 
@@ -327,14 +333,14 @@ mod tests {
         let mut local_macs = LocalMacs::default();
         local_macs.handle_placed(key(1), Some(Location::Local), start());
         answer(&mut local_macs, &ports(&[(1, 7)]), start() + PUBLISH_DELAY);
-        told(&mut local_macs);
+        drain_events(&mut local_macs);
         local_macs.handle_placed(key(1), Some(elsewhere()), start() + PUBLISH_DELAY);
-        assert_eq!(told(&mut local_macs), [withdraw(1)]);
+        assert_eq!(drain_events(&mut local_macs), [withdraw(1)]);
         // What we registered ourselves stays said, wherever the table has it.
         local_macs.register(key(2), Vec::new()).unwrap();
-        told(&mut local_macs);
+        drain_events(&mut local_macs);
         local_macs.handle_placed(key(2), Some(elsewhere()), start() + PUBLISH_DELAY);
-        assert_eq!(told(&mut local_macs), []);
+        assert_eq!(drain_events(&mut local_macs), []);
     }
 
     #[test]
@@ -346,19 +352,27 @@ mod tests {
         }
         let mut at: Vec<_> = (0..count).map(|n| (n, 7)).collect();
         answer(&mut local_macs, &ports(&at), start() + PUBLISH_DELAY);
-        assert_eq!(told(&mut local_macs).len(), MAX_LEARNED_PER_PORT);
+        assert_eq!(drain_events(&mut local_macs).len(), MAX_LEARNED_PER_PORT);
         local_macs.check();
         local_macs.handle_placed(key(count), Some(Location::Local), start());
         at.push((count, 8));
         answer(&mut local_macs, &ports(&at), start() + PUBLISH_DELAY);
-        assert_eq!(told(&mut local_macs).len(), 1, "another port has room");
+        assert_eq!(
+            drain_events(&mut local_macs).len(),
+            1,
+            "another port has room"
+        );
         local_macs.handle_placed(key(0), None, start() + PUBLISH_DELAY);
         answer(
             &mut local_macs,
             &ports(&at),
             start() + PUBLISH_DELAY + RETRY_DELAY,
         );
-        assert_eq!(told(&mut local_macs).len(), 2, "one goes, one comes");
+        assert_eq!(
+            drain_events(&mut local_macs).len(),
+            2,
+            "one goes, one comes"
+        );
         local_macs.check();
     }
 
@@ -371,7 +385,7 @@ mod tests {
         }
         let at: Vec<_> = (0..count).map(|n| (n, n as u32)).collect();
         answer(&mut local_macs, &ports(&at), start() + PUBLISH_DELAY);
-        assert_eq!(told(&mut local_macs).len(), MAX_LEARNED);
+        assert_eq!(drain_events(&mut local_macs).len(), MAX_LEARNED);
         for n in 0..MAX_REGISTERED {
             local_macs.register(key(n), Vec::new()).unwrap();
         }
@@ -399,7 +413,7 @@ mod tests {
                 local_macs.handle_port(key, Some(Port(round)), now);
             }
             assert_eq!(
-                told(&mut local_macs).len(),
+                drain_events(&mut local_macs).len(),
                 MAX_LEARNED_PER_PORT.min(MAX_LOOKUPS)
             );
             now += LOOKUP_INTERVAL;
@@ -440,7 +454,7 @@ mod tests {
                         answer(&mut local_macs, &ports(&[(0, 1), (1, 1), (2, 2)]), now);
                     }
                 }
-                for event in told(&mut local_macs) {
+                for event in drain_events(&mut local_macs) {
                     match event {
                         Event::Publish { key, kind, addresses } => {
                             others.insert(key, (kind, addresses));
@@ -480,7 +494,7 @@ mod tests {
         ]
     }
 
-    fn told(local_macs: &mut LocalMacs) -> Vec<Event> {
+    fn drain_events(local_macs: &mut LocalMacs) -> Vec<Event> {
         std::iter::from_fn(|| local_macs.poll_event()).collect()
     }
 

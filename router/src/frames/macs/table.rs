@@ -229,13 +229,13 @@ impl MacTable {
     /// Removes all MACs and claims of `peer`; returns their new locations, in order.
     pub fn remove_peer(&mut self, peer: PeerName) -> Vec<Placed> {
         let gone = Location::Peer(peer);
-        let said: Vec<Key> = self
+        let claimed: Vec<Key> = self
             .claims
             .iter()
             .filter(|(_, claims)| claims.contains_key(&gone))
             .map(|(key, _)| *key)
             .collect();
-        let mut placed: BTreeMap<Key, Option<Location>> = said
+        let mut placed: BTreeMap<Key, Option<Location>> = claimed
             .into_iter()
             .filter_map(|(network, mac)| self.withdraw(network, mac, gone))
             .map(|(network, mac, at)| ((network, mac), at))

@@ -279,8 +279,8 @@ fn of_two_clones_the_one_that_started_first_keeps_its_connections() {
         assert!(net.established(0, 1));
         net.connect(2, "n0");
         net.run_secs(3);
-        let said = refusals(&net.nodes[later]).first().cloned().unwrap();
-        assert!(said.starts_with("with 10.0.0."), "{said}");
+        let message = refusals(&net.nodes[later]).first().cloned().unwrap();
+        assert!(message.starts_with("with 10.0.0."), "{message}");
         let status = net.statuses(earlier);
         assert_eq!(status[0].state, ConnectionState::Established, "{status:?}");
         net.run_secs(300);

@@ -30,10 +30,10 @@ fn two_behind_nats_shake_hands_over_a_third_and_then_frames_go_directly() {
         // Control messages go over the one in between, and nobody gossips over the other.
         assert_eq!(router.routes().control[&name], net.nodes[0].name);
         assert!(!router.connected().contains(&name));
-        let said = router.connections();
-        let said = said.iter().find(|c| c.relayed).unwrap();
-        assert_eq!(said.info, "control over n0");
-        assert_eq!(said.datagrams, Some(net.nodes[there].udp_from));
+        let statuses = router.connections();
+        let statuses = statuses.iter().find(|c| c.relayed).unwrap();
+        assert_eq!(statuses.info, "control over n0");
+        assert_eq!(statuses.datagrams, Some(net.nodes[there].udp_from));
     }
     // The one in between has its own connections with both.
     let third = net.nodes[0].name;
@@ -57,13 +57,15 @@ fn an_attempt_that_comes_to_nothing_is_told_to_nobody_and_made_again_later() {
         let (name, node) = (net.nodes[there].name, &net.nodes[here]);
         assert!(!node.router.own_links().contains_key(&name));
         assert_eq!(node.router.routes().unicast[&name], net.nodes[0].name);
-        let told = |event: &Event| matches!(event, Event::Connected { peer, .. } | Event::Disconnected { peer, .. } if *peer == name);
-        assert_eq!(net.count(here, told), 0);
+        let is_reported = |event: &Event| matches!(event, Event::Connected { peer, .. } | Event::Disconnected { peer, .. } if *peer == name);
+        assert_eq!(net.count(here, is_reported), 0);
         let tries = net.count(here, |event| matches!(event, Event::Uninstall { .. }));
         assert!((3..40).contains(&tries), "{tries}");
-        let said = node.router.connections();
-        let said = said.iter().find(|c| c.info.contains("a port of its own"));
-        let failed = said.unwrap_or_else(|| panic!("{:?}", node.router.connections()));
+        let statuses = node.router.connections();
+        let statuses = statuses
+            .iter()
+            .find(|c| c.info.contains("a port of its own"));
+        let failed = statuses.unwrap_or_else(|| panic!("{:?}", node.router.connections()));
         assert_ne!(failed.state, ConnectionState::Established);
         // Few and short: a third party whose address somebody tells gets no flood from it.
         let punches = node
@@ -179,8 +181,11 @@ fn a_peer_with_a_name_of_its_own_is_not_connected_over_others() {
         let name = net.nodes[there].name;
         assert!(!net.nodes[here].router.own_links().contains_key(&name));
     }
-    let said = net.statuses(1);
-    assert!(said.iter().any(|c| c.info.contains("--name")), "{said:?}");
+    let statuses = net.statuses(1);
+    assert!(
+        statuses.iter().any(|c| c.info.contains("--name")),
+        "{statuses:?}"
+    );
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn nothing_is_listened_to_before_hello() {
         Control::Gossip(vec![1]),
     ] {
         let mut pair = Pair::accepted();
-        pair.say(&early);
+        pair.send_control(&early);
         assert_eq!(pair.refused(), Some(RefusalReason::Protocol), "{early:?}");
         assert!(!pair.is_connected());
     }
@@ -31,12 +31,12 @@ fn nothing_is_listened_to_before_hello() {
 fn a_second_hello_and_one_without_a_port_are_refused() {
     let mut pair = Pair::greeted();
     assert!(pair.is_connected());
-    pair.say(&Control::Hello(hello()));
+    pair.send_control(&Control::Hello(hello()));
     assert_eq!(pair.refused(), Some(RefusalReason::Protocol));
     assert!(!pair.is_connected());
 
     let mut pair = Pair::accepted();
-    pair.say(&Control::Hello(Hello { port: 0, ..hello() }));
+    pair.send_control(&Control::Hello(Hello { port: 0, ..hello() }));
     assert_eq!(pair.refused(), Some(RefusalReason::Protocol));
 }
 
@@ -44,30 +44,30 @@ fn a_second_hello_and_one_without_a_port_are_refused() {
 fn a_flood_of_keys_is_not_answered_by_a_flood() {
     let mut pair = Pair::greeted();
     for n in 0..1000 {
-        pair.say(&key(n));
+        pair.send_control(&key(n));
     }
     let offers = pair
-        .said
+        .received
         .iter()
-        .filter(|said| matches!(said, Control::Key(_)));
+        .filter(|received| matches!(received, Control::Key(_)));
     assert_eq!(offers.count(), 1);
     pair.now += Duration::from_secs(10);
     for n in 0..1000 {
-        pair.say(&key(n));
+        pair.send_control(&key(n));
     }
     let offers = pair
-        .said
+        .received
         .iter()
-        .filter(|said| matches!(said, Control::Key(_)));
+        .filter(|received| matches!(received, Control::Key(_)));
     assert_eq!(offers.count(), 2);
 }
 
 #[test]
 fn ready_alone_establishes_nothing() {
     let mut pair = Pair::greeted();
-    pair.say(&key(1));
-    pair.say(&Control::Ready(true));
-    pair.say(&Control::Ready(true));
+    pair.send_control(&key(1));
+    pair.send_control(&Control::Ready(true));
+    pair.send_control(&Control::Ready(true));
     assert!(pair.router.neighbours().is_empty());
     assert!(
         !pair
@@ -132,7 +132,7 @@ fn messages_that_lead_nowhere_or_come_back_are_dropped() {
         (nobody, them, 16),
     ] {
         let body = vec![1];
-        pair.say(&Control::Routed(Routed {
+        pair.send_control(&Control::Routed(Routed {
             source,
             destination,
             hops,
@@ -141,9 +141,9 @@ fn messages_that_lead_nowhere_or_come_back_are_dropped() {
     }
     assert!(
         !pair
-            .said
+            .received
             .iter()
-            .any(|said| matches!(said, Control::Routed(_)))
+            .any(|received| matches!(received, Control::Routed(_)))
     );
     assert!(pair.is_connected());
 }
@@ -170,7 +170,7 @@ fn words_in_clear_from_somebody_in_between_cannot_retire_a_target() {
 fn a_peer_is_told_why_before_its_stream_is_closed() {
     let mut pair = Pair::greeted();
     pair.events.clear();
-    pair.say(&Control::Hello(hello()));
+    pair.send_control(&Control::Hello(hello()));
     assert!(
         pair.events
             .iter()
@@ -191,17 +191,17 @@ fn a_peer_is_told_why_before_its_stream_is_closed() {
 
 #[test]
 fn datagrams_go_to_the_port_a_peer_listens_on_unless_another_one_was_dialled() {
-    let said = SocketAddr::new(addr().ip(), 6783);
+    let received = SocketAddr::new(addr().ip(), 6783);
     for (mut pair, expected) in [
-        (Pair::accepted(), said),
-        (Pair::dialled("host1"), said),
+        (Pair::accepted(), received),
+        (Pair::dialled("host1"), received),
         (Pair::dialled("host1:40000"), addr()),
     ] {
         for _ in 0..3 {
             pair.carry();
         }
-        pair.say(&Control::Hello(hello()));
-        pair.say(&key(1));
+        pair.send_control(&Control::Hello(hello()));
+        pair.send_control(&key(1));
         let mut installed = pair.events.iter().filter_map(|event| {
             if let Event::InstallSend { remote, .. } = event {
                 Some(*remote)
@@ -216,7 +216,7 @@ fn datagrams_go_to_the_port_a_peer_listens_on_unless_another_one_was_dialled() {
 #[test]
 fn a_key_given_to_the_node_does_not_show_in_its_log() {
     let mut pair = Pair::greeted();
-    pair.say(&key(1));
+    pair.send_control(&key(1));
     let shown = format!("{:?}", pair.events);
     assert!(
         shown.contains("InstallSend") && !shown.contains("9, 9, 9, 9"),
@@ -232,7 +232,7 @@ struct Pair {
     now: Instant,
     /// What the router has asked of its node, and said to its peer.
     events: Vec<Event>,
-    said: Vec<Control>,
+    received: Vec<Control>,
 }
 
 impl Pair {
@@ -252,7 +252,7 @@ impl Pair {
             peer: Channel::new(side, Arc::new(credentials), [2; 32], 0),
             now,
             events: vec![],
-            said: vec![],
+            received: vec![],
         }
     }
 
@@ -270,8 +270,8 @@ impl Pair {
     /// The router was dialled and has heard a fitting hello.
     fn greeted() -> Self {
         let mut pair = Self::accepted();
-        pair.say(&Control::Hello(hello()));
-        assert!(matches!(pair.said.first(), Some(Control::Hello(_))));
+        pair.send_control(&Control::Hello(hello()));
+        assert!(matches!(pair.received.first(), Some(Control::Hello(_))));
         pair
     }
 
@@ -288,7 +288,7 @@ impl Pair {
         })
     }
 
-    fn say(&mut self, message: &Control) {
+    fn send_control(&mut self, message: &Control) {
         // After a refusal nothing can be said any more, and nothing is heard.
         let _ = self.peer.send(message);
         self.carry();
@@ -306,14 +306,14 @@ impl Pair {
         }
         while let Ok(Some(step)) = self.peer.step() {
             if let Step::Message(message) = step {
-                self.said.push(message);
+                self.received.push(message);
             }
         }
         self.router.check();
     }
 
     fn refused(&self) -> Option<RefusalReason> {
-        if let Some(Control::Refusal(refusal)) = self.said.last() {
+        if let Some(Control::Refusal(refusal)) = self.received.last() {
             Some(refusal.reason)
         } else {
             None

@@ -28,7 +28,7 @@ pub(crate) async fn adopt_endpoint(
     for cidr in &endpoint.addresses {
         let holder = Holder::new(router, HOLDER_PREFIX)?;
         router.claim(&holder.id, *cidr).await?;
-        holder.keep();
+        holder.commit();
     }
     links.rename(&before, &host).await?;
     let addresses: Vec<String> = endpoint.addresses.iter().map(Cidr::to_string).collect();

@@ -64,7 +64,11 @@ impl Candidate {
 }
 
 /// Creates the network of this name if it is missing, and removes surplus ones.
-pub(super) async fn put_right(docker: &Docker, router: &Client, name: &str) -> anyhow::Result<()> {
+pub(super) async fn reconcile_network(
+    docker: &Docker,
+    router: &Client,
+    name: &str,
+) -> anyhow::Result<()> {
     let mut subnets = router.network().await?.default_subnets();
     let subnet = subnets.find(|subnet| subnet.addr().is_ipv4()).context(
         "no range of IPv4 addresses is set (--ipalloc-range), and this network needs one",
@@ -185,7 +189,7 @@ mod tests {
         ] {
             docker.contents().networks = there;
             for _ in 0..2 {
-                put_right(&api, &router.client, DOCKER_NETWORK)
+                reconcile_network(&api, &router.client, DOCKER_NETWORK)
                     .await
                     .unwrap();
                 assert_eq!(ids(&docker).len(), 1);
@@ -208,7 +212,7 @@ mod tests {
             ("error looking up plugin: plugin \"weft\" not found", true),
         ] {
             docker.contents().refuse_networks = Some(why);
-            let made = put_right(&api, &router.client, DOCKER_NETWORK).await;
+            let made = reconcile_network(&api, &router.client, DOCKER_NETWORK).await;
             assert_eq!(super::passes(&made.unwrap_err()), passes, "{why}");
         }
     }
@@ -217,15 +221,15 @@ mod tests {
     async fn what_is_used_or_somebody_elses_stays() {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
         let api = docker.open().await;
-        let said = async || {
-            let done = put_right(&api, &router.client, DOCKER_NETWORK).await;
+        let message = async || {
+            let done = reconcile_network(&api, &router.client, DOCKER_NETWORK).await;
             done.err()
                 .map(|trouble| trouble.to_string())
                 .unwrap_or_default()
         };
         let foreign = network("a", "bridge", "172.18.0.0/16");
         docker.contents().networks = vec![foreign];
-        assert!(said().await.contains("docker network rm a"));
+        assert!(message().await.contains("docker network rm a"));
         assert_eq!(ids(&docker), ["a"]);
 
         // A stopped container is on the second.
@@ -239,10 +243,10 @@ mod tests {
             network("b", "weft", "10.48.0.0/16"),
         ];
         docker.contents().networks = two.to_vec();
-        assert!(said().await.contains("10.48.0.0/16"));
+        assert!(message().await.contains("10.48.0.0/16"));
         assert_eq!(ids(&docker), ["b"]);
         docker.contents().networks.push(chosen);
-        assert!(said().await.contains("b, c"));
+        assert!(message().await.contains("b, c"));
         assert_eq!(ids(&docker), ["b", "c"]);
     }
 }

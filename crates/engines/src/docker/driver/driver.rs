@@ -146,8 +146,8 @@ impl Plugin {
     pub(super) async fn remove_endpoint(&self, gone: &OfEndpoint) -> Result<(), PluginError> {
         Ends::of(&gone.endpoint)?.remove().await?;
         let holder = holder(&gone.endpoint)?;
-        let told = async { Ok::<_, PluginError>(self.router().await?.unbind(&holder).await?) };
-        if let Err(error) = told.await {
+        let unbound = async { Ok::<_, PluginError>(self.router().await?.unbind(&holder).await?) };
+        if let Err(error) = unbound.await {
             // The router finds out by itself that the interface is gone.
             debug!(endpoint = gone.endpoint, %error, "cannot notify the router that the endpoint was removed");
         }

@@ -88,7 +88,7 @@ impl Plugin {
             return Ok(());
         }
         // It is left over if this fails.
-        self.kept_addresses.look_again();
+        self.reserved_addresses.request_scan();
         let router = self.router().await?;
         let holders = router.holders(addr).await?;
         for holder in holders.iter().filter(|id| is_ours(id)) {
@@ -104,25 +104,25 @@ impl Plugin {
     async fn allocate(&self, pool: &Pool) -> Result<IpAddr, PluginError> {
         let router = self.router().await?;
         let holder = Holder::new(router, prefix(pool, false))?;
-        self.kept_addresses.begin(&holder.id);
+        self.reserved_addresses.begin(&holder.id);
         let limit = self.time_limit.saturating_sub(SPARE);
         let allocated = async {
             router.add_pool(pool.subnet).await?;
-            if let Some(addr) = self.take_back(pool, None).await? {
+            if let Some(addr) = self.reclaim(pool, None).await? {
                 return Ok(addr);
             }
             let cidr = router.allocate(&holder.id, Some(pool.range)).await?;
             Ok::<_, PluginError>(cidr.addr())
         };
         let no_address = |_| {
-            self.kept_addresses.look_again();
+            self.reserved_addresses.request_scan();
             PluginError::NoAddress {
                 range: pool.range.to_string(),
                 limit,
             }
         };
         let addr = timeout(limit, allocated).await.map_err(no_address)??;
-        holder.keep();
+        holder.commit();
         Ok(addr)
     }
 
@@ -133,12 +133,12 @@ impl Plugin {
         let holder = Holder::new(router, prefix(pool, shared))?;
         let cidr = Cidr::new(addr, pool.subnet.prefix()).map_err(anyhow::Error::from)?;
         router.add_pool(pool.subnet).await?;
-        if !shared && self.take_back(pool, Some(addr)).await?.is_some() {
+        if !shared && self.reclaim(pool, Some(addr)).await?.is_some() {
             return Ok(());
         }
-        self.kept_addresses.begin(&holder.id);
+        self.reserved_addresses.begin(&holder.id);
         match router.claim(&holder.id, cidr).await {
-            Ok(_) => holder.keep(),
+            Ok(_) => holder.commit(),
             Err(CallError::Refused {
                 status: 409,
                 refusal,
@@ -250,7 +250,7 @@ impl<'a> Holder<'a> {
         })
     }
 
-    pub(super) fn keep(mut self) {
+    pub(super) fn commit(mut self) {
         self.kept = true;
     }
 }

@@ -17,7 +17,7 @@ use crate::docker_client::Docker;
 use crate::docker_client::model::Network;
 
 /// Compares; `missing` is what Docker did not have the last time, and the answer what it does not have now.
-pub(super) async fn look(
+pub(super) async fn reconcile(
     docker: &Docker,
     router: &Client,
     missing: &BTreeSet<ContainerId>,
@@ -100,7 +100,7 @@ mod tests {
             network("a", "local", "10.50.0.0/16"),
             network("b", "swarm", "10.60.0.0/16"),
         ];
-        let missing = look(&docker.open().await, &router.client, &BTreeSet::new()).await;
+        let missing = reconcile(&docker.open().await, &router.client, &BTreeSet::new()).await;
         assert!(missing.unwrap().is_empty());
         let users = router.books().users.clone();
         let known: Vec<_> = users

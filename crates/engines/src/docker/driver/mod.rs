@@ -23,12 +23,12 @@ mod call;
 mod docker_network;
 mod driver;
 mod ipam;
-mod kept_addresses;
 mod known;
 mod link;
 mod network_options;
 mod pool;
 mod protocol;
+mod reserved_addresses;
 mod swarm;
 mod upkeep;
 
@@ -47,12 +47,12 @@ use crate::calls::hint;
 
 pub(crate) use adopt::adopt_endpoint;
 pub use docker_network::{DOCKER_NETWORK, remove_docker_network};
-use kept_addresses::KeptAddresses;
 pub(crate) use link::host_end;
 pub(crate) use network_options::NetworkOptions;
 use pool::Pool;
+use reserved_addresses::ReservedAddresses;
 pub use swarm::Role;
-use upkeep::Looks;
+use upkeep::Checks;
 pub use upkeep::{READY, keep};
 
 /// How long dockerd waits for an answer at most.
@@ -91,8 +91,8 @@ pub struct Plugin {
     /// Pools of networks that are being made: since when. An address that is asked for there is no
     /// container's.
     fresh: Mutex<BTreeMap<String, Instant>>,
-    kept_addresses: KeptAddresses,
-    looks: Looks,
+    reserved_addresses: ReservedAddresses,
+    checks: Checks,
 }
 
 /// An answer to dockerd.
@@ -189,8 +189,8 @@ impl Plugin {
             time_limit,
             silent: AtomicBool::new(false),
             fresh: Mutex::default(),
-            kept_addresses: KeptAddresses::default(),
-            looks: Looks::default(),
+            reserved_addresses: ReservedAddresses::default(),
+            checks: Checks::default(),
         }
     }
 

@@ -132,8 +132,8 @@ mod tests {
         let off = read(&[("weft.multicast", "false")]).unwrap();
         assert!(!off.multicast);
         for wrong in [("weft.multicast", "no"), ("weft.netwrok", "blue")] {
-            let said = read(&[wrong]).unwrap_err().to_string();
-            assert!(said.contains(wrong.0), "{said}");
+            let message = read(&[wrong]).unwrap_err().to_string();
+            assert!(message.contains(wrong.0), "{message}");
         }
         let invalid = read(&[("weft.network", "a b")]).unwrap();
         assert!(invalid.key(None, &default_network()).is_err());

@@ -137,8 +137,8 @@ mod tests {
             ("LocalDefault/172.18.0.0/16", "address pool"),
             ("other-10.0.0.0/8-10.0.0.0/8-0", "address space"),
         ] {
-            let said = text.parse::<Pool>().unwrap_err().to_string();
-            assert!(said.contains(why), "{said}");
+            let message = text.parse::<Pool>().unwrap_err().to_string();
+            assert!(message.contains(why), "{message}");
         }
         for (subnet, range) in [
             ("10.32.0.1/12", None),

@@ -14,8 +14,8 @@ use weft_api::ContainerId;
 use weft_linux::Netlink;
 use weft_wire::NetworkKey;
 
-use super::kept_addresses::Daemon;
 use super::link::addresses_in_use;
+use super::reserved_addresses::Daemon;
 use super::upkeep::free_unused;
 use super::*;
 use crate::testing::{FakeRouter, cidr, on_a_host};
@@ -121,7 +121,7 @@ fn released(pool: &str, address: &str) -> Value {
 }
 
 /// Looks for addresses that nobody has, and frees what was suspected.
-async fn look(
+async fn scan(
     dockerd: &Dockerd,
     suspects: &BTreeSet<(ContainerId, IpAddr)>,
 ) -> BTreeSet<(ContainerId, IpAddr)> {
@@ -258,21 +258,24 @@ fn what_cannot_be_put_right_is_refused_with_its_reason() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let dockerd = Dockerd::of(&router);
-        let said = dockerd.refused("NetworkDriver.Join", join()).await;
+        let message = dockerd.refused("NetworkDriver.Join", join()).await;
         assert!(
-            said.contains("there is no interface for the endpoint"),
-            "{said}"
+            message.contains("there is no interface for the endpoint"),
+            "{message}"
         );
         router.books().network.bridge = "other".to_owned();
         let endpoint = json!({ "NetworkID": NETWORK, "EndpointID": ENDPOINT, "Interface": null });
-        let said = dockerd
+        let message = dockerd
             .refused("NetworkDriver.CreateEndpoint", endpoint)
             .await;
-        assert!(said.contains("no bridge other"), "{said}");
+        assert!(message.contains("no bridge other"), "{message}");
         for id in ["", "../../etc", "a b"] {
             let body = json!({ "NetworkID": NETWORK, "EndpointID": id });
-            let said = dockerd.refused("NetworkDriver.Join", body).await;
-            assert!(said.contains("cannot be the id of an endpoint"), "{said}");
+            let message = dockerd.refused("NetworkDriver.Join", body).await;
+            assert!(
+                message.contains("cannot be the id of an endpoint"),
+                "{message}"
+            );
         }
         assert_eq!(ends().await, [""; 0]);
     });
@@ -324,10 +327,10 @@ fn a_network_is_the_one_its_options_and_subnet_say() {
             dockerd.ok("NetworkDriver.DeleteNetwork", join()).await;
             assert!(router.books().users.is_empty());
             // It must not come up on another network.
-            let said = dockerd.refused("NetworkDriver.Join", join()).await;
+            let message = dockerd.refused("NetworkDriver.Join", join()).await;
             assert!(
-                said.contains("no interface") || said.contains("does not know"),
-                "{said}"
+                message.contains("no interface") || message.contains("does not know"),
+                "{message}"
             );
         }
     });
@@ -361,8 +364,8 @@ async fn options_that_cannot_be_met_are_refused_and_multicast_may_be_left_out() 
     ] {
         let mut made = network();
         made["Options"]["com.docker.network.generic"] = options;
-        let said = dockerd.refused("NetworkDriver.CreateNetwork", made).await;
-        assert!(said.contains(why), "{said}");
+        let message = dockerd.refused("NetworkDriver.CreateNetwork", made).await;
+        assert!(message.contains(why), "{message}");
     }
     let mut made = network();
     made["Options"]["com.docker.network.generic"] = json!({ "weft.multicast": "false" });
@@ -377,16 +380,16 @@ async fn an_address_that_was_chosen_is_had_once() {
     let pool = dockerd.network().await;
     assert_eq!(dockerd.address(&pool, "10.32.7.7").await, "10.32.7.7/16");
     let again = released(&pool, "10.32.7.7");
-    let said = dockerd
+    let message = dockerd
         .refused("IpamDriver.RequestAddress", again.clone())
         .await;
-    assert_eq!(said, "weft: another container has it");
+    assert_eq!(message, "weft: another container has it");
     dockerd.ok("IpamDriver.ReleaseAddress", again).await;
     assert_eq!(dockerd.address(&pool, "10.32.7.7").await, "10.32.7.7/16");
     let outside = released(&pool, "10.33.0.1");
-    let said = dockerd.refused("IpamDriver.RequestAddress", outside).await;
+    let message = dockerd.refused("IpamDriver.RequestAddress", outside).await;
     assert_eq!(
-        said,
+        message,
         "weft: 10.33.0.1 is not in the network's subnet 10.32.0.0/16"
     );
 }
@@ -402,8 +405,8 @@ async fn addresses_set_aside_on_one_host_may_be_set_aside_on_the_next() {
         assert_eq!(dockerd.address(&pool, "10.32.9.9").await, "10.32.9.9/16");
         dockerd.ok("NetworkDriver.CreateNetwork", network()).await;
         // From here on it would be a container's.
-        let said = dockerd.refused("IpamDriver.RequestAddress", released(&pool, "10.32.9.9"));
-        assert_eq!(said.await, "weft: another container has it");
+        let message = dockerd.refused("IpamDriver.RequestAddress", released(&pool, "10.32.9.9"));
+        assert_eq!(message.await, "weft: another container has it");
         assert!(dockerd.address(&pool, "").await.starts_with("10.32.4."));
     }
 }
@@ -432,8 +435,8 @@ async fn an_ipv6_network_without_a_subnet_has_the_routers_if_there_is_one() {
     let router = FakeRouter::start();
     let dockerd = Dockerd::of(&router);
     let body = || json!({ "AddressSpace": "weftlocal", "V6": true });
-    let said = dockerd.refused("IpamDriver.RequestPool", body()).await;
-    assert!(said.contains("--ipalloc-range"), "{said}");
+    let message = dockerd.refused("IpamDriver.RequestPool", body()).await;
+    assert!(message.contains("--ipalloc-range"), "{message}");
     router.books().network.default_subnet6 = Some(cidr("fd57:1::/64"));
     let made = dockerd.ok("IpamDriver.RequestPool", body()).await;
     assert_eq!(made["Pool"], "fd57:1::/64");
@@ -445,8 +448,8 @@ async fn a_network_with_dockers_own_addresses_is_refused() {
     let dockerd = Dockerd::of(&router);
     let data = json!({ "AddressSpace": "LocalDefault", "Pool": "172.19.0.0/16" });
     let body = json!({ "NetworkID": NETWORK, "IPv4Data": [data] });
-    let said = dockerd.refused("NetworkDriver.CreateNetwork", body).await;
-    assert!(said.contains("--ipam-driver weft"), "{said}");
+    let message = dockerd.refused("NetworkDriver.CreateNetwork", body).await;
+    assert!(message.contains("--ipam-driver weft"), "{message}");
 }
 
 #[tokio::test]
@@ -458,10 +461,10 @@ async fn without_a_router_the_reason_is_said_and_what_needs_none_is_done() {
     dockerd
         .ok("IpamDriver.RequestAddress", gateway(&pool, ""))
         .await;
-    let said = dockerd
+    let message = dockerd
         .refused("IpamDriver.RequestAddress", released(&pool, ""))
         .await;
-    assert!(said.contains("start it with `weft launch`"), "{said}");
+    assert!(message.contains("start it with `weft launch`"), "{message}");
 }
 
 #[tokio::test]
@@ -499,20 +502,20 @@ async fn a_router_that_hangs_never_hangs_dockerd() {
         ("NetworkDriver.CreateNetwork", network(), "took longer"),
         ("NetworkDriver.CreateEndpoint", join(), "took longer"),
     ] {
-        let said = timeout(Duration::from_secs(3), dockerd().refused(call, body))
+        let message = timeout(Duration::from_secs(3), dockerd().refused(call, body))
             .await
             .unwrap_or_else(|_| panic!("{call} hangs"));
-        assert!(said.contains(why), "{call}: {said}");
+        assert!(message.contains(why), "{call}: {message}");
     }
     // The calls that follow do not wait as long again.
     let dockerd = dockerd();
     dockerd
         .refused("IpamDriver.RequestAddress", released(pool, ""))
         .await;
-    let said = dockerd
+    let message = dockerd
         .refused("NetworkDriver.CreateNetwork", network())
         .await;
-    assert!(said.contains("does not answer, in 80ms"), "{said}");
+    assert!(message.contains("does not answer, in 80ms"), "{message}");
     dockerd.ok("NetworkDriver.DeleteEndpoint", join()).await;
     dockerd
         .ok("IpamDriver.RequestAddress", gateway(pool, ""))

@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 use weft_api::{ContainerId, Report};
 
-use super::docker_network::{passes, put_right};
-use super::kept_addresses::Daemon;
+use super::docker_network::{passes, reconcile_network};
 use super::link::addresses_in_use;
+use super::reserved_addresses::Daemon;
 use super::{HOLDER_PREFIX, Plugin, known};
 use crate::calls::unless_not_found;
 use crate::docker_client::{Docker, DockerError, Event, NO_EVENTS};
@@ -37,7 +37,7 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Checks of Docker's network: requests for one, and how many have finished.
 #[derive(Debug, Default)]
-pub(super) struct Looks {
+pub(super) struct Checks {
     wanted: Notify,
     done: watch::Sender<u64>,
 }
@@ -45,8 +45,8 @@ pub(super) struct Looks {
 impl Plugin {
     /// Waits until Docker's network is there, or is known not to come.
     pub(super) async fn ready(&self) {
-        let mut done = self.looks.done.subscribe();
-        self.looks.wanted.notify_one();
+        let mut done = self.checks.done.subscribe();
+        self.checks.wanted.notify_one();
         // The sender lives as long as we do.
         let _ = done.changed().await;
     }
@@ -57,20 +57,20 @@ pub async fn keep(plugin: Arc<Plugin>, docker_network: Option<&'static str>) {
     let mut upkeep = Upkeep {
         plugin: &plugin,
         docker_network,
-        told: String::new(),
+        last_logged: String::new(),
         next: Instant::now(),
         unknown: BTreeSet::new(),
         suspects: BTreeSet::new(),
     };
     loop {
-        plugin.kept_addresses.see(Daemon::Away);
+        plugin.reserved_addresses.see(Daemon::Away);
         let error = upkeep.until_docker_ends().await;
-        upkeep.tell(&error.to_string());
+        upkeep.log_once(&error.to_string());
         let docker = error.downcast_ref();
         if let Some(DockerError::Absent { .. } | DockerError::Remote(_)) = docker {
-            plugin.looks.done.send_modify(|done| *done += 1);
+            plugin.checks.done.send_modify(|done| *done += 1);
         }
-        let _ = timeout(RETRY, plugin.looks.wanted.notified()).await;
+        let _ = timeout(RETRY, plugin.checks.wanted.notified()).await;
     }
 }
 
@@ -78,7 +78,7 @@ struct Upkeep<'a> {
     plugin: &'a Plugin,
     docker_network: Option<&'static str>,
     /// The last logged reason why the network is missing.
-    told: String,
+    last_logged: String,
     /// The time of the next full check.
     next: Instant,
     /// Networks that the router knows and Docker does not.
@@ -93,32 +93,32 @@ impl Upkeep<'_> {
             Err(error) => return error.into(),
         };
         self.plugin
-            .kept_addresses
+            .reserved_addresses
             .see(Daemon::There(Arc::clone(&docker)));
         // What was suspected before may have come back since.
         self.unknown.clear();
         self.suspects.clear();
         self.next = Instant::now();
-        let wanted = &self.plugin.looks.wanted;
-        let heard = |event: Event| {
+        let wanted = &self.plugin.checks.wanted;
+        let on_event = |event: Event| {
             if event == Event::Network {
                 wanted.notify_one();
             }
         };
         tokio::select! {
-            ended = docker.listen(heard) => ended.map_or_else(anyhow::Error::from, |()| anyhow!(NO_EVENTS)),
-            never = self.keep_looking(&docker) => never,
+            ended = docker.listen(on_event) => ended.map_or_else(anyhow::Error::from, |()| anyhow!(NO_EVENTS)),
+            never = self.reconcile_forever(&docker) => never,
         }
     }
 
-    async fn keep_looking(&mut self, docker: &Docker) -> anyhow::Error {
+    async fn reconcile_forever(&mut self, docker: &Docker) -> anyhow::Error {
         loop {
-            let settled = self.look_at_network(docker).await;
+            let settled = self.check_network(docker).await;
             if settled {
-                self.plugin.looks.done.send_modify(|done| *done += 1);
+                self.plugin.checks.done.send_modify(|done| *done += 1);
             }
             if self.next <= Instant::now() {
-                self.look_at_all(docker).await;
+                self.check_all(docker).await;
             }
             let until = if settled {
                 self.next - Instant::now()
@@ -126,34 +126,34 @@ impl Upkeep<'_> {
                 RETRY
             };
             sleep(MIN_INTERVAL).await;
-            let _ = timeout(until, self.plugin.looks.wanted.notified()).await;
+            let _ = timeout(until, self.plugin.checks.wanted.notified()).await;
         }
     }
 
     /// Whether there is nothing to wait for.
-    async fn look_at_network(&mut self, docker: &Docker) -> bool {
+    async fn check_network(&mut self, docker: &Docker) -> bool {
         let Some(name) = self.docker_network else {
             return true;
         };
-        match put_right(docker, &self.plugin.router, name).await {
+        match reconcile_network(docker, &self.plugin.router, name).await {
             Ok(()) => {
-                self.told.clear();
+                self.last_logged.clear();
                 true
             }
             Err(trouble) => {
-                self.tell(&trouble.to_string());
+                self.log_once(&trouble.to_string());
                 !passes(&trouble)
             }
         }
     }
 
-    async fn look_at_all(&mut self, docker: &Docker) {
-        let looked = async {
-            self.unknown = known::look(docker, &self.plugin.router, &self.unknown).await?;
-            self.suspects = look(self.plugin, docker, &self.suspects).await?;
+    async fn check_all(&mut self, docker: &Docker) {
+        let checked = async {
+            self.unknown = known::reconcile(docker, &self.plugin.router, &self.unknown).await?;
+            self.suspects = reconcile_addresses(self.plugin, docker, &self.suspects).await?;
             anyhow::Ok(())
         };
-        match looked.await {
+        match checked.await {
             Ok(()) => self.next = Instant::now() + CHECK_INTERVAL,
             // Without a result, suspects start afresh.
             Err(error) => {
@@ -166,10 +166,10 @@ impl Upkeep<'_> {
     }
 
     /// Logs once why the network is missing.
-    fn tell(&mut self, why: &str) {
-        if let Some(name) = self.docker_network.filter(|_| why != self.told) {
+    fn log_once(&mut self, why: &str) {
+        if let Some(name) = self.docker_network.filter(|_| why != self.last_logged) {
             info!(why, "Docker's network {name} is not maintained for now");
-            why.clone_into(&mut self.told);
+            why.clone_into(&mut self.last_logged);
         }
     }
 }
@@ -178,7 +178,7 @@ impl Upkeep<'_> {
 type Held = (ContainerId, IpAddr);
 
 /// Frees earlier suspects that still have no interface; returns the new suspects.
-async fn look(
+async fn reconcile_addresses(
     plugin: &Plugin,
     docker: &Docker,
     suspects: &BTreeSet<Held>,
@@ -206,7 +206,7 @@ pub(super) async fn free_unused(
         .flat_map(|pool| &pool.holders)
         .map(|held| (held.container.clone(), held.cidr.addr()));
     for (id, addr) in held.filter(|(id, addr)| is_endpoints(id) && !used.contains(addr)) {
-        if !suspects.contains(&(id.clone(), addr)) || !plugin.kept_addresses.begin(&id) {
+        if !suspects.contains(&(id.clone(), addr)) || !plugin.reserved_addresses.begin(&id) {
             left.insert((id, addr));
             continue;
         }

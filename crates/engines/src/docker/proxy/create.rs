@@ -106,7 +106,7 @@ impl Proxy {
             }
         }
         if let (Some(names), Some(domain)) = (&options.host_names, &network.domain) {
-            let parts = query.unwrap_or_default().split('&');
+            let mut parts = query.unwrap_or_default().split('&');
             let name = parts.find_map(|part| part.strip_prefix("name="));
             let domain = domain.trim_end_matches('.');
             let made = names.of(name.unwrap_or_default(), container.find("Labels"), domain);
@@ -156,9 +156,9 @@ impl Proxy {
         answer: Response<Body>,
     ) -> Result<Response<Body>, ProxyError> {
         let (head, body) = answer.into_parts();
-        let said = body.collect().await.map_err(ProxyError::Broken)?.to_bytes();
-        if !is_unknown_runtime(&said) {
-            return Ok(Response::from_parts(head, full(said)));
+        let response = body.collect().await.map_err(ProxyError::Broken)?.to_bytes();
+        if !is_unknown_runtime(&response) {
+            return Ok(Response::from_parts(head, full(response)));
         }
         self.create_marked(parts, container, NO_RUNTIME).await
     }
@@ -191,9 +191,9 @@ async fn changed(
     change: impl FnOnce(&mut Value),
 ) -> Result<Response<Body>, ProxyError> {
     let (mut head, body) = answer.into_parts();
-    let said = body.collect().await.map_err(ProxyError::Broken)?.to_bytes();
-    let said: Map<_, _> = serde_json::from_slice(&said).map_err(ProxyError::Answer)?;
-    let mut content = Value::Object(said);
+    let response = body.collect().await.map_err(ProxyError::Broken)?.to_bytes();
+    let response: Map<_, _> = serde_json::from_slice(&response).map_err(ProxyError::Answer)?;
+    let mut content = Value::Object(response);
     change(&mut content);
     let text = content.to_string();
     head.headers.remove(TRANSFER_ENCODING);
@@ -216,9 +216,9 @@ fn with_body(parts: &Parts, body: Vec<u8>) -> Request<Body> {
 }
 
 /// Docker says this in one of two ways, before and since version 23.
-fn is_unknown_runtime(said: &[u8]) -> bool {
-    let said = String::from_utf8_lossy(said);
-    said.contains("nknown runtime") || said.contains("unknown or invalid runtime")
+fn is_unknown_runtime(response: &[u8]) -> bool {
+    let response = String::from_utf8_lossy(response);
+    response.contains("nknown runtime") || response.contains("unknown or invalid runtime")
 }
 
 fn as_segment(name: &str) -> Option<&str> {

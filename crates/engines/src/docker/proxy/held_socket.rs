@@ -50,9 +50,9 @@ impl HeldSocket {
 
     /// Returns when the file is deleted or replaced.
     pub async fn lost(&self) -> Loss {
-        let mut looks = tokio::time::interval(POLL_INTERVAL);
+        let mut checks = tokio::time::interval(POLL_INTERVAL);
         loop {
-            looks.tick().await;
+            checks.tick().await;
             if let Some(loss) = self.loss() {
                 return loss;
             }

@@ -27,7 +27,7 @@ impl Proxy {
     ) -> Result<Response<Body>, ProxyError> {
         // Most containers are not marked. Check before the start, during which Docker does not answer about the
         // container; if it does not answer now, check again afterwards.
-        let marked = match self.look_for_mark(name).await {
+        let marked = match self.find_marked(name).await {
             Ok(found) => found.is_some(),
             Err(error) => {
                 debug!(container = name, %error, "cannot tell yet whether to attach the container");
@@ -42,7 +42,7 @@ impl Proxy {
     }
 
     /// What Docker says of a container, if it is there and was marked.
-    async fn look_for_mark(&self, name: &str) -> Result<Option<ContainerDetails>, ProxyError> {
+    async fn find_marked(&self, name: &str) -> Result<Option<ContainerDetails>, ProxyError> {
         let path = format!("/containers/{name}/json");
         let found: Option<ContainerDetails> = self.look_up(&path).await?;
         Ok(found.filter(|found| found.config.labels.contains_key(MARK)))
@@ -50,7 +50,7 @@ impl Proxy {
 
     async fn attach_marked(&self, name: &str) -> Result<(), ProxyError> {
         // It may be gone already, as one that was run with --rm and was quick.
-        let Some(found) = self.look_for_mark(name).await? else {
+        let Some(found) = self.find_marked(name).await? else {
             return Ok(());
         };
         if let Err(error) = self.attach(name, found).await {

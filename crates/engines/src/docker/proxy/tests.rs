@@ -55,9 +55,9 @@ impl Scene {
     async fn call(&self, request: &str) -> String {
         let mut stream = UnixStream::connect(&self.socket).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut said = String::new();
-        stream.read_to_string(&mut said).await.unwrap();
-        said
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     async fn create(&self, body: &Value) -> String {
@@ -95,9 +95,9 @@ async fn answer<R: Fn(&str, &str) -> String>(mut stream: UnixStream, log: Asked,
         }
     };
     log.lock().unwrap().push((head.clone(), body.clone()));
-    let said = reply(&head, &body);
-    stream.write_all(said.as_bytes()).await.unwrap();
-    if said.starts_with("HTTP/1.1 101") {
+    let response = reply(&head, &body);
+    stream.write_all(response.as_bytes()).await.unwrap();
+    if response.starts_with("HTTP/1.1 101") {
         let (mut from, mut to) = stream.split();
         tokio::io::copy(&mut from, &mut to).await.unwrap();
         to.shutdown().await.unwrap();
@@ -127,11 +127,11 @@ fn says(status: &str, body: &Value) -> String {
 #[tokio::test]
 async fn what_is_not_our_business_goes_through_as_it_is() {
     let scene = Scene::start(|_, _| ok("OK"));
-    let said = scene.call("GET /v1.41/containers/json?all=1 HTTP/1.1\r\nHost: docker\r\nX-Own: 1\r\nConnection: close\r\n\r\n").await;
-    assert!(said.starts_with("HTTP/1.1 200 OK\r\n"), "{said}");
+    let response = scene.call("GET /v1.41/containers/json?all=1 HTTP/1.1\r\nHost: docker\r\nX-Own: 1\r\nConnection: close\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
     assert!(
-        said.contains("Api-Version: 1.41") && said.ends_with("\r\n\r\nOK"),
-        "{said}"
+        response.contains("Api-Version: 1.41") && response.ends_with("\r\n\r\nOK"),
+        "{response}"
     );
     let chunks = "POST /build?t=x HTTP/1.1\r\nHost: docker\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n";
     assert!(scene.call(chunks).await.ends_with("OK"));
@@ -182,19 +182,19 @@ async fn a_stream_comes_through_before_its_end() {
         .write_all(b"GET /events HTTP/1.1\r\nHost: docker\r\n\r\n")
         .await
         .unwrap();
-    let mut said = String::new();
-    while !said.contains("first") {
-        said.push(char::from(stream.read_u8().await.unwrap()));
+    let mut response = String::new();
+    while !response.contains("first") {
+        response.push(char::from(stream.read_u8().await.unwrap()));
     }
 }
 
 #[tokio::test]
 async fn a_container_is_created_with_our_runtime_and_resolver() {
     let scene = Scene::start(|_, _| says("201 Created", &json!({ "Id": "x", "Warnings": [] })));
-    let said = scene
+    let response = scene
         .create(&json!({ "Image": "bb:1", "HostConfig": { "Dns": [] } }))
         .await;
-    assert!(said.starts_with("HTTP/1.1 201 Created"), "{said}");
+    assert!(response.starts_with("HTTP/1.1 201 Created"), "{response}");
     let (head, body) = scene.asked().remove(0);
     assert!(
         head.starts_with("POST /v1.41/containers/create?name=c1 "),
@@ -211,8 +211,8 @@ async fn containers_that_are_not_ours_are_created_as_asked_whatever_the_router_d
     let scene = Scene::start(|_, _| says("201 Created", &json!({ "Id": "x" })));
     let host = json!({ "HostConfig": { "NetworkMode": "host" } });
     for body in [host, json!([])] {
-        let said = scene.create(&body).await;
-        assert!(said.starts_with("HTTP/1.1 201"), "{said}");
+        let response = scene.create(&body).await;
+        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
         assert_eq!(scene.asked().pop().unwrap().1, body.to_string());
     }
 }
@@ -231,8 +231,8 @@ async fn a_container_on_one_of_the_plugins_networks_gets_the_resolver_if_there_i
         "NetworkMode": "shop", "Dns": ["169.254.67.83"], "DnsSearch": ["weft.local"],
     } });
     for expected in [named, asked.clone()] {
-        let said = scene.create(&asked).await;
-        assert!(said.starts_with("HTTP/1.1 201"), "{said}");
+        let response = scene.create(&asked).await;
+        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
         let body = scene.asked().pop().unwrap().1;
         assert_eq!(serde_json::from_str::<Value>(&body).unwrap(), expected);
         scene.router = None;
@@ -251,18 +251,18 @@ async fn a_daemon_that_does_not_know_the_runtime_is_asked_again_without() {
             says("201 Created", &json!({ "Id": "x", "Warnings": null }))
         }
     });
-    let said = scene.create(&json!({ "Image": "bb:1" })).await;
-    assert!(said.starts_with("HTTP/1.1 201"), "{said}");
-    assert!(said.contains("weft setup docker"), "{said}");
+    let response = scene.create(&json!({ "Image": "bb:1" })).await;
+    assert!(response.starts_with("HTTP/1.1 201"), "{response}");
+    assert!(response.contains("weft setup docker"), "{response}");
     let second: Value = serde_json::from_str(&scene.asked()[1].1).unwrap();
     assert_eq!(second["Labels"], json!({ "weft.attach": "start" }));
     assert_eq!(second["HostConfig"]["Runtime"], "");
-    let said = scene
+    let response = scene
         .create(&json!({ "HostConfig": { "Runtime": "weft" } }))
         .await;
     assert!(
-        said.contains("400") && said.contains("Unknown runtime"),
-        "{said}"
+        response.contains("400") && response.contains("Unknown runtime"),
+        "{response}"
     );
 }
 
@@ -275,8 +275,11 @@ async fn another_default_runtime_is_kept_unless_the_caller_names_ours() {
         says("201 Created", &json!({ "Id": "x" }))
     });
     let created = || serde_json::from_str::<Value>(&scene.asked().pop().unwrap().1).unwrap();
-    let said = scene.create(&json!({ "Image": "bb:1" })).await;
-    assert!(said.contains("201") && said.contains("runsc"), "{said}");
+    let response = scene.create(&json!({ "Image": "bb:1" })).await;
+    assert!(
+        response.contains("201") && response.contains("runsc"),
+        "{response}"
+    );
     assert_eq!(created()["HostConfig"]["Runtime"], "");
     assert_eq!(created()["Labels"], json!({ "weft.attach": "start" }));
     scene
@@ -289,11 +292,11 @@ async fn another_default_runtime_is_kept_unless_the_caller_names_ours() {
 async fn without_a_router_containers_for_the_network_are_refused_and_nothing_else() {
     let mut scene = Scene::start(|_, _| ok("OK"));
     drop(scene.router.take());
-    let said = scene.create(&json!({ "Image": "bb:1" })).await;
-    assert!(said.starts_with("HTTP/1.1 500"), "{said}");
+    let response = scene.create(&json!({ "Image": "bb:1" })).await;
+    assert!(response.starts_with("HTTP/1.1 500"), "{response}");
     assert!(
-        said.contains("weft launch") && said.contains("weft env --restore"),
-        "{said}"
+        response.contains("weft launch") && response.contains("weft env --restore"),
+        "{response}"
     );
     assert!(
         scene
@@ -317,10 +320,10 @@ async fn without_docker_the_caller_is_told() {
         .write_all(b"GET /_ping HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n")
         .await
         .unwrap();
-    let mut said = String::new();
-    stream.read_to_string(&mut said).await.unwrap();
-    assert!(said.starts_with("HTTP/1.1 502"), "{said}");
-    assert!(said.contains("dockerd is not running"), "{said}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 502"), "{response}");
+    assert!(response.contains("dockerd is not running"), "{response}");
 }
 
 #[test]

@@ -296,8 +296,11 @@ mod tests {
         for text in ["", "[]", "{", "\u{fffd}"] {
             fs::write(&path, text).unwrap();
             let error = Bundle::open(dir.path()).unwrap_err();
-            let said = error.to_string();
-            assert!(said.contains("is not a JSON object"), "{text:?}: {said}");
+            let message = error.to_string();
+            assert!(
+                message.contains("is not a JSON object"),
+                "{text:?}: {message}"
+            );
         }
     }
 

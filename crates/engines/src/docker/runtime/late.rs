@@ -92,7 +92,7 @@ pub fn forget_all(router: &Path) {
 /// Attaches all pending containers; returns when none remain or the router is down again.
 pub(super) async fn attach_all(client: &Client) {
     let router = client.socket();
-    let mut told = BTreeMap::new();
+    let mut logged = BTreeMap::new();
     loop {
         let notes = futures_util::stream::iter(notes(router));
         let tried = notes.map(|note| async {
@@ -118,13 +118,13 @@ pub(super) async fn attach_all(client: &Client) {
                 Err(error) if is_absence(&error) => return,
                 Err(error) => error.to_string(),
             };
-            if told.get(&id) != Some(&why) {
+            if logged.get(&id) != Some(&why) {
                 let short: String = id.chars().take(12).collect();
                 let _ = writeln!(
                     io::stderr(),
                     "weft: the container {short} runs, but is not on the network yet: {why}"
                 );
-                told.insert(id, why);
+                logged.insert(id, why);
             }
         }
         if !is_any_left(router) {

@@ -51,7 +51,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         }
         Err(error) => error,
     };
-    say(&command, &error);
+    report_error(&command, &error);
     ExitCode::FAILURE
 }
 
@@ -79,7 +79,7 @@ fn prepare(command: &RuncCommand) -> anyhow::Result<()> {
 }
 
 /// Reports an error on standard error and in runc's log, whose last entry containerd shows.
-fn say(command: &RuncCommand, error: &anyhow::Error) {
+fn report_error(command: &RuncCommand, error: &anyhow::Error) {
     let _ = writeln!(io::stderr(), "weft: {error}");
     if let Some(log) = command.log() {
         let line = serde_json::json!({ "level": "error", "msg": format!("weft: {error}") });
@@ -166,14 +166,14 @@ mod tests {
         .map(OsString::from);
         let command = RuncCommand::parse(&arguments);
         let error = prepare(&command).unwrap_err();
-        say(&command, &error);
-        let said: serde_json::Value = serde_json::from_slice(&fs::read(&log).unwrap()).unwrap();
-        let message = said["msg"].as_str().unwrap();
+        report_error(&command, &error);
+        let text: serde_json::Value = serde_json::from_slice(&fs::read(&log).unwrap()).unwrap();
+        let message = text["msg"].as_str().unwrap();
         assert!(
             message.starts_with("weft: cannot read /nonexistent/config.json"),
             "{message}"
         );
-        assert_eq!(said["level"], "error");
+        assert_eq!(text["level"], "error");
     }
 
     #[test]

@@ -51,7 +51,7 @@ impl Record {
     /// What is known of the container of this bundle.
     pub(super) fn of(bundle: Option<&Bundle>, id: &str) -> Option<Self> {
         // Any of them may be a file of the user's instead.
-        let mounted = [RESOLV_CONF, HOSTS, HOSTNAME]
+        let mut mounted = [RESOLV_CONF, HOSTS, HOSTNAME]
             .into_iter()
             .filter_map(|file| bundle?.mounted_from(file)?.parent());
         let dir = mounted.find(|dir| dir.ends_with(id) && !dir.is_symlink());
@@ -81,7 +81,7 @@ impl Record {
         if own_names.iter().any(is_added) {
             own_names.clear();
         }
-        let told = NameSources {
+        let sources = NameSources {
             id,
             name: &stored.name,
             hostname: config.hostname,
@@ -93,7 +93,7 @@ impl Record {
             folder: dir.to_owned(),
             own_names,
             networks,
-            names: told.names(),
+            names: sources.names(),
             auto_remove: host.auto_remove,
             chose_dns: !host.dns.is_empty(),
             chose_search: !host.dns_search.is_empty(),

@@ -275,13 +275,13 @@ impl Undo {
         if now == wanted {
             return Ok(false);
         }
-        let mut said = wanted.clone();
+        let mut message = wanted.clone();
         for (key, none) in [(DEFAULT, json!(DOCKERS_OWN)), (RUNTIMES, json!({}))] {
-            if now.contains_key(key) && !said.contains_key(key) {
-                said.insert(key.to_owned(), none);
+            if now.contains_key(key) && !message.contains_key(key) {
+                message.insert(key.to_owned(), none);
             }
         }
-        self.file.write(said)?;
+        self.file.write(message)?;
         Ok(true)
     }
 
@@ -426,7 +426,7 @@ mod tests {
     #[test]
     fn a_dockerd_that_runs_is_told_what_to_forget() {
         let nvidia = json!({ "nvidia": { "path": "n" } });
-        for (before, told) in [
+        for (before, after) in [
             (
                 json!({ "runtimes": nvidia }),
                 json!({ "runtimes": nvidia, "default-runtime": "runc" }),
@@ -441,7 +441,7 @@ mod tests {
             let as_it_was = fs::read(&path).unwrap();
             let undo = Undo::plan(&path, &ours(), false).unwrap();
             assert!(undo.write_for_reload().unwrap());
-            assert_eq!(read(&path), told);
+            assert_eq!(read(&path), after);
             let Setup::Written(Some(copy)) = undo.finish().unwrap() else {
                 panic!("no copy");
             };

@@ -72,7 +72,7 @@ pub(super) fn add(
     before: Option<&Resolver>,
 ) -> Option<Resolver> {
     let servers = list(config, SERVERS);
-    let known = [Some(resolver), before].into_iter().flatten();
+    let mut known = [Some(resolver), before].into_iter().flatten();
     if !servers.is_empty() && !known.any(|known| begins_with(&servers, known)) {
         return None;
     }

@@ -108,14 +108,14 @@ mod tests {
             let mut command = Command::new("sh");
             command.arg(&link).args(words).env("WEFT_RUNC", runc);
             let done = command.output().unwrap();
-            let said = [done.stdout, done.stderr].concat();
-            (done.status.success(), String::from_utf8(said).unwrap())
+            let message = [done.stdout, done.stderr].concat();
+            (done.status.success(), String::from_utf8(message).unwrap())
         };
         let create = call("echo", &["create", "--bundle", "/a b", "c1"]);
         assert_eq!(create, (true, "create --bundle /a b c1\n".to_owned()));
         // It fails for want of such a file.
-        let (deleted, said) = call("sh", &["delete", "c1"]);
-        assert!(!deleted && said.lines().count() == 2, "{said}");
+        let (deleted, message) = call("sh", &["delete", "c1"]);
+        assert!(!deleted && message.lines().count() == 2, "{message}");
 
         fs::write(&program, "").unwrap();
         assert!(is_script(&link));

@@ -14,8 +14,8 @@ use crate::read_json;
 /// The names of all containers with weft's runtime, whether they run or not. `config` is dockerd's configuration, which
 /// may say where it keeps them.
 pub async fn users_of_runtime(config: &Path, daemon: &Daemon) -> Vec<String> {
-    let said = daemon.root().await.ok().flatten();
-    let root = said.or_else(|| settings(config)["data-root"].as_str().map(PathBuf::from));
+    let message = daemon.root().await.ok().flatten();
+    let root = message.or_else(|| settings(config)["data-root"].as_str().map(PathBuf::from));
     users_in(&root.unwrap_or_else(|| PathBuf::from(USUAL)))
 }
 

@@ -26,7 +26,7 @@ pub async fn start_given_up(router: Client, network: &str) {
     loop {
         sleep(CHECK_INTERVAL).await;
         if is_ready(&router).await {
-            if let Err(error) = look(&mut tries, network).await {
+            if let Err(error) = retry(&mut tries, network).await {
                 debug!(%error, "cannot look for containers that Docker failed to start");
             }
         }
@@ -41,7 +41,7 @@ async fn is_ready(router: &Client) -> bool {
         .is_ok_and(|report| report.ipam.is_none_or(|ipam| !ipam.fenced))
 }
 
-async fn look(tries: &mut Tries, network: &str) -> Result<(), DockerError> {
+async fn retry(tries: &mut Tries, network: &str) -> Result<(), DockerError> {
     let docker = match Docker::open().await {
         Err(DockerError::Absent { .. }) => return Ok(()),
         opened => opened?,

@@ -108,9 +108,9 @@ impl Watch {
     /// Runs a check on each event; returns when the event stream ends.
     async fn until_events_end(&mut self, docker: &Docker) -> anyhow::Error {
         // Any number of notifications during a check cause one more check.
-        let bell = Notify::new();
+        let wakeup = Notify::new();
         let news = Arc::clone(&self.news);
-        let heard = |event| {
+        let on_event = |event| {
             if let Ok(mut news) = news.lock() {
                 match event {
                     Event::Ended(id) => drop(news.ended.insert(id, Instant::now())),
@@ -120,23 +120,23 @@ impl Watch {
                     Event::Network => return,
                 }
             }
-            bell.notify_one();
+            wakeup.notify_one();
         };
-        let ended = docker.listen(heard);
+        let ended = docker.listen(on_event);
         tokio::select! {
             ended = ended => ended.map_or_else(anyhow::Error::from, |()| anyhow!(NO_EVENTS)),
-            never = self.keep_looking(docker, &bell) => never,
+            never = self.reconcile_forever(docker, &wakeup) => never,
         }
     }
 
-    async fn keep_looking(&mut self, docker: &Docker, bell: &Notify) -> anyhow::Error {
+    async fn reconcile_forever(&mut self, docker: &Docker, wakeup: &Notify) -> anyhow::Error {
         info!("Docker's containers are watched");
         let mut last_logged = String::new();
-        let mut rung = false;
+        let mut woken = false;
         loop {
-            let until = match self.look(docker).await {
+            let until = match self.reconcile(docker).await {
                 Ok(()) if !self.just_ended().is_empty() => MIN_INTERVAL,
-                Ok(()) if rung => RECHECK_DELAY,
+                Ok(()) if woken => RECHECK_DELAY,
                 Ok(()) if self.suspects.is_empty() => IDLE,
                 Ok(()) => SETTLE_DELAY,
                 // A daemon that is away ends its events; nothing else here lasts.
@@ -154,12 +154,12 @@ impl Watch {
                 }
             };
             sleep(MIN_INTERVAL).await;
-            rung = timeout(until, bell.notified()).await.is_ok();
+            woken = timeout(until, wakeup.notified()).await.is_ok();
         }
     }
 
     /// Compares Docker's containers with the router's records and corrects the differences.
-    async fn look(&mut self, docker: &Docker) -> anyhow::Result<()> {
+    async fn reconcile(&mut self, docker: &Docker) -> anyhow::Result<()> {
         let ended = self.just_ended();
         // The order matters: a container that starts meanwhile shows only in the later lists, and needs no repair.
         let report = self.router.status().await?;

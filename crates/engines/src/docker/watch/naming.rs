@@ -141,7 +141,7 @@ impl Naming {
         ends: &BTreeSet<String>,
         attached: &BTreeSet<String>,
     ) {
-        let mut told = BTreeMap::new();
+        let mut published = BTreeMap::new();
         for (seen, called) in &self.called {
             let endpoint = |endpoint: &Endpoint| {
                 let is_ours = host_end(&endpoint.id).is_some_and(|end| ends.contains(&end));
@@ -162,10 +162,10 @@ impl Naming {
                         continue;
                     }
                 }
-                told.extend(health.map(|health| (id, health.clone())));
+                published.extend(health.map(|health| (id, health.clone())));
             }
         }
-        self.health = told;
+        self.health = published;
     }
 
     /// Asks Docker what these containers are called, unless we know.

@@ -30,12 +30,12 @@ fn id(text: &str) -> ContainerId {
 }
 
 /// Looks, and looks again when what was amiss then is amiss for good.
-async fn look_twice(watch: &mut Watch, docker: &Docker) {
-    watch.look(docker).await.unwrap();
+async fn reconcile_twice(watch: &mut Watch, docker: &Docker) {
+    watch.reconcile(docker).await.unwrap();
     tokio::time::pause();
     tokio::time::advance(SETTLE_DELAY).await;
     tokio::time::resume();
-    watch.look(docker).await.unwrap();
+    watch.reconcile(docker).await.unwrap();
 }
 
 #[test]
@@ -46,11 +46,11 @@ fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
         docker.put(WEB, "web", true, "10.32.0.7");
         let api = docker.open().await;
         // Its network is another driver's: there is no interface of ours.
-        watch.look(&api).await.unwrap();
+        watch.reconcile(&api).await.unwrap();
         assert_eq!(router.names(), []);
         interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
         for _ in 0..2 {
-            watch.look(&api).await.unwrap();
+            watch.reconcile(&api).await.unwrap();
             let addr = IpAddr::from([10, 32, 0, 7]);
             let both = ["web.weft.local", "www.weft.local"].map(|name| (name.to_owned(), addr));
             assert_eq!(router.names(), both);
@@ -62,7 +62,7 @@ fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
             container["State"] = "paused".into();
         }
         docker.put(WEB, "store", true, "10.32.0.7");
-        watch.look(&api).await.unwrap();
+        watch.reconcile(&api).await.unwrap();
         let names: BTreeSet<_> = router.names().into_iter().map(|(name, _)| name).collect();
         assert_eq!(
             names,
@@ -71,7 +71,7 @@ fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
                 .into()
         );
         docker.put(WEB, "store", false, "");
-        watch.look(&api).await.unwrap();
+        watch.reconcile(&api).await.unwrap();
         assert_eq!(router.names(), []);
     });
 }
@@ -92,7 +92,7 @@ fn a_project_has_the_names_of_a_container_as_long_as_that_exists() {
             container["Labels"] = labels;
         };
         let mut names = async || {
-            look_twice(&mut watch, &api).await;
+            reconcile_twice(&mut watch, &api).await;
             let names = router
                 .names()
                 .into_iter()
@@ -122,16 +122,16 @@ fn the_router_hears_what_a_health_check_says_when_that_changes() {
         docker.put(WEB, "web", true, "10.32.0.7");
         interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
         let api = docker.open().await;
-        watch.look(&api).await.unwrap();
+        watch.reconcile(&api).await.unwrap();
         assert_eq!(router.books().labels, BTreeMap::new());
         let endpoint = id(&format!("{ENDPOINT_PREFIX}{ENDPOINT}"));
         for health in ["starting", "healthy", "unhealthy"] {
             docker.set_health(WEB, health);
-            watch.look(&api).await.unwrap();
-            let told = std::mem::take(&mut router.books().labels);
+            watch.reconcile(&api).await.unwrap();
+            let labels = std::mem::take(&mut router.books().labels);
             let labels = [(HEALTH_LABEL.to_owned(), health.to_owned())].into();
-            assert_eq!(told, [(endpoint.clone(), labels)].into());
-            watch.look(&api).await.unwrap();
+            assert_eq!(labels, [(endpoint.clone(), labels)].into());
+            watch.reconcile(&api).await.unwrap();
             assert_eq!(router.books().labels, BTreeMap::new());
         }
     });
@@ -169,9 +169,9 @@ fn what_a_container_had_that_is_gone_is_taken_back_at_the_second_look() {
         }
         docker.remove(DB);
         let api = docker.open().await;
-        watch.look(&api).await.unwrap();
+        watch.reconcile(&api).await.unwrap();
         assert_eq!((router.names().len(), router.held().len()), (3, 3));
-        look_twice(&mut watch, &api).await;
+        reconcile_twice(&mut watch, &api).await;
         // The one that is stopped keeps its address.
         let names: Vec<_> = router.names().into_iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["p.weft.local"]);
@@ -191,10 +191,10 @@ fn a_container_that_docker_does_not_know_but_has_an_interface_is_somebody_elses(
             .unwrap();
         interface("weftpl0", WEB).await;
         let api = docker.open().await;
-        look_twice(&mut watch, &api).await;
+        reconcile_twice(&mut watch, &api).await;
         assert_eq!(router.held(), [cidr("10.32.0.1/16")]);
         Netlink::new().unwrap().del_link("weftpl0").await.unwrap();
-        look_twice(&mut watch, &api).await;
+        reconcile_twice(&mut watch, &api).await;
         assert_eq!(router.held(), []);
     });
 }
@@ -203,7 +203,7 @@ fn a_container_that_docker_does_not_know_but_has_an_interface_is_somebody_elses(
 fn each_event_leads_to_a_look_and_the_end_of_docker_to_a_pause() {
     on_a_host(|| async {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
-        let (tell, events) = mpsc::channel(1);
+        let (sender, events) = mpsc::channel(1);
         docker.contents().events = Some(events);
         let mut watch = Watch::new(router.client.clone());
         let api = docker.open().await;
@@ -219,12 +219,12 @@ fn each_event_leads_to_a_look_and_the_end_of_docker_to_a_pause() {
                 docker.put(WEB, "web", running, if running { "10.32.0.7" } else { "" });
                 let event =
                     json!({ "Type": "container", "Action": "rename", "Actor": { "ID": WEB } });
-                tell.send(format!("{event}\n").into()).await.unwrap();
+                sender.send(format!("{event}\n").into()).await.unwrap();
                 timeout(Duration::from_secs(10), named(names))
                     .await
                     .unwrap();
             }
-            drop(tell);
+            drop(sender);
         };
         let (ended, ()) = tokio::join!(listening, happening);
         assert_eq!(ended.to_string(), NO_EVENTS);
@@ -251,7 +251,7 @@ fn names_of_a_container_that_ended_go_at_once_unless_it_starts_again() {
         let mut names = async || {
             let ended = (id(WEB), Instant::now());
             watch.news.lock().unwrap().ended.extend([ended]);
-            watch.look(&api).await.unwrap();
+            watch.reconcile(&api).await.unwrap();
             router
                 .names()
                 .into_iter()
@@ -305,7 +305,7 @@ fn an_attached_container_is_called_as_docker_calls_it_unless_somebody_named_it()
         let called = |name: &str, last| (format!("{name}.weft.local"), addr(last));
         docker.put(WEB, "web", true, "");
         docker.put(DB, "db", true, "");
-        watch.look(&api).await.unwrap();
+        watch.reconcile(&api).await.unwrap();
         assert_eq!(names(), [called("chosen", 2), called("web", 1)]);
         // Another plugin takes over, and hears of the change only.
         let renamed = (id(WEB), "web".to_owned());
@@ -313,7 +313,7 @@ fn an_attached_container_is_called_as_docker_calls_it_unless_somebody_named_it()
         watch.news.lock().unwrap().renamed.push(renamed);
         docker.put(WEB, "old", true, "172.18.0.2");
         docker.put(DB, "new", true, "");
-        watch.look(&api).await.unwrap();
+        watch.reconcile(&api).await.unwrap();
         let all = [called("chosen", 2), called("old", 1), called("www", 1)];
         assert_eq!(names(), all);
     });
@@ -362,10 +362,10 @@ fn a_container_that_docker_restarts_is_attached_as_it_was() {
         }
         docker.put(WEB, "web", false, "");
         let mut watch = Watch::new(router.client.clone());
-        look_twice(&mut watch, &api).await;
+        reconcile_twice(&mut watch, &api).await;
         assert_eq!(router.names(), []);
         let (ns, _process) = run();
-        look_twice(&mut watch, &api).await;
+        reconcile_twice(&mut watch, &api).await;
         assert_eq!(
             (interfaces(&ns).await, router.names()),
             (vec!["ethwe-blue".to_owned()], names.to_vec())

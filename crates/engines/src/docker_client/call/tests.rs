@@ -159,7 +159,7 @@ async fn a_container_moves_to_the_new_network_with_its_settings() {
 #[tokio::test]
 async fn errors_say_what_failed_and_why() {
     let (stand_in, docker) = start();
-    for (status, body, said) in [
+    for (status, body, message) in [
         (500, r#"{"message":"no"}"#, "500 Internal Server Error: no"),
         (403, "plain\n", "403 Forbidden: plain"),
         (400, "[1]", "400 Bad Request: [1]"),
@@ -171,7 +171,7 @@ async fn errors_say_what_failed_and_why() {
             .await;
         let error = result.unwrap_err().to_string();
         assert!(
-            error.contains("GET /containers/json ") && error.contains(said),
+            error.contains("GET /containers/json ") && error.contains(message),
             "{error}"
         );
     }

@@ -50,8 +50,8 @@ async fn what_a_swarms_manager_was_given_is_the_nodes_and_the_next_managers_too(
 async fn only_a_swarms_plugin_says_that_its_networks_are_a_swarms() {
     let router = FakeRouter::start();
     let scope = async |dockerd: Dockerd| {
-        let said = dockerd.ok("NetworkDriver.GetCapabilities", json!({})).await;
-        said["Scope"].as_str().unwrap().to_owned()
+        let message = dockerd.ok("NetworkDriver.GetCapabilities", json!({})).await;
+        message["Scope"].as_str().unwrap().to_owned()
     };
     assert_eq!(scope(Dockerd::of(&router)).await, "local");
     assert_eq!(scope(Dockerd::of_swarm(&router)).await, "global");
@@ -65,7 +65,7 @@ fn an_address_a_task_has_elsewhere_is_not_left_over() {
         let pool = manager.pool_in("weftglobal", "", "").await;
         let task = manager.address(&pool, "").await;
         let none = BTreeSet::new();
-        assert_eq!(look(&manager, &none).await, none);
+        assert_eq!(scan(&manager, &none).await, none);
         assert_eq!(router.held(), [cidr(&task)]);
     });
 }
@@ -88,14 +88,14 @@ fn an_address_without_an_interface_is_freed_at_the_second_look() {
             .unwrap();
 
         let none = BTreeSet::new();
-        assert_eq!(look(&dockerd, &none).await, none);
+        assert_eq!(scan(&dockerd, &none).await, none);
         let left = dockerd.address(&pool, "").await;
-        let suspects = look(&dockerd, &none).await;
+        let suspects = scan(&dockerd, &none).await;
         assert_eq!((suspects.len(), router.held().len()), (1, 4));
         // A moment later it is on its way still.
-        assert_eq!(look(&dockerd, &suspects).await, suspects);
+        assert_eq!(scan(&dockerd, &suspects).await, suspects);
         let later = Dockerd::of(&router);
-        assert_eq!(look(&later, &suspects).await, none);
+        assert_eq!(scan(&later, &suspects).await, none);
         assert_eq!(router.held().len(), 3);
         assert!(!router.held().contains(&cidr(&left)));
         assert!(router.held().contains(&cidr(&used)));
@@ -112,8 +112,8 @@ async fn a_subnet_docker_does_not_take_is_not_offered_again() {
     ));
     let pool = dockerd.pool("", "").await;
     let again = || json!({ "AddressSpace": "weftlocal", "Pool": "" });
-    let said = dockerd.refused("IpamDriver.RequestPool", again()).await;
-    assert!(said.contains("--subnet 10.32.0.0/16"), "{said}");
+    let message = dockerd.refused("IpamDriver.RequestPool", again()).await;
+    assert!(message.contains("--subnet 10.32.0.0/16"), "{message}");
     // So it is with the subnet named, which Docker takes as it is.
     dockerd.pool("10.32.0.0/16", "").await;
     dockerd.0.fresh.lock().unwrap().clear();
@@ -180,10 +180,10 @@ fn an_attached_container_is_not_connected_to_the_subnet_it_is_in() {
         let mut join = join();
         join["SandboxKey"] = sandbox.to_str().into();
         dockerd.endpoint("10.32.0.9/16").await;
-        let said = dockerd.refused("NetworkDriver.Join", join.clone()).await;
+        let message = dockerd.refused("NetworkDriver.Join", join.clone()).await;
         assert!(
-            said.contains("10.32.0.1/16") && said.contains("weft dns-add"),
-            "{said}"
+            message.contains("10.32.0.1/16") && message.contains("weft dns-add"),
+            "{message}"
         );
         dockerd.endpoint("10.50.0.9/16").await;
         let joined = dockerd.ok("NetworkDriver.Join", join).await;
@@ -222,12 +222,12 @@ fn containers_that_come_again_have_addresses_where_no_new_ones_can_be_had() {
 
         // Docker ends, and its containers with it.
         router.books().leased = true;
-        dockerd.0.kept_addresses.see(Daemon::Away);
+        dockerd.0.reserved_addresses.see(Daemon::Away);
         let gone = released(&pool, &bare(&now[0]));
         dockerd.ok("IpamDriver.ReleaseAddress", gone.clone()).await;
         assert_eq!(router.held().len(), 3);
         assert_eq!(dockerd.address(&pool, "").await, now[0]);
-        dockerd.0.kept_addresses.see(Daemon::Unknown);
+        dockerd.0.reserved_addresses.see(Daemon::Unknown);
         dockerd.ok("IpamDriver.ReleaseAddress", gone).await;
         assert_eq!(router.held().len(), 2);
     });

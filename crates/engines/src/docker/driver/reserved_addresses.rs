@@ -42,7 +42,7 @@ pub(super) enum Daemon {
 
 /// The state of these addresses.
 #[derive(Debug, Default)]
-pub(super) struct KeptAddresses {
+pub(super) struct ReservedAddresses {
     daemon: Mutex<Daemon>,
     /// There may be addresses that nobody has.
     left: AtomicBool,
@@ -52,11 +52,11 @@ pub(super) struct KeptAddresses {
     turn: tokio::sync::Mutex<()>,
 }
 
-impl KeptAddresses {
+impl ReservedAddresses {
     /// Notes how Docker is.
     pub(super) fn see(&self, seen: Daemon) {
         if matches!(seen, Daemon::Away) {
-            self.look_again();
+            self.request_scan();
         }
         if let Ok(mut daemon) = self.daemon.lock() {
             *daemon = seen;
@@ -87,7 +87,7 @@ impl KeptAddresses {
     }
 
     /// Has the next request look for addresses that nobody has.
-    pub(super) fn look_again(&self) {
+    pub(super) fn request_scan(&self) {
         self.left.store(true, Ordering::Relaxed);
     }
 
@@ -109,7 +109,7 @@ impl Plugin {
         if !holder.as_str().starts_with(HOLDER_PREFIX) {
             return Ok(false);
         }
-        let kept = self.kept_addresses.docker_is_away().await || {
+        let kept = self.reserved_addresses.docker_is_away().await || {
             let report = router.status().await?;
             report
                 .all_pools()
@@ -117,23 +117,23 @@ impl Plugin {
         };
         if kept {
             info!(%addr, "Docker released the address; it is kept for a container that restarts");
-            self.kept_addresses.end(holder);
-            self.kept_addresses.look_again();
+            self.reserved_addresses.end(holder);
+            self.reserved_addresses.request_scan();
         } else {
             // Nobody comes back for it from here on.
-            self.kept_addresses.begin(holder);
+            self.reserved_addresses.begin(holder);
         }
         Ok(kept)
     }
 
     /// An address of the pool that was kept: just the one that is wanted, or any.
-    pub(super) async fn take_back(
+    pub(super) async fn reclaim(
         &self,
         pool: &Pool,
         wanted: Option<IpAddr>,
     ) -> Result<Option<IpAddr>, PluginError> {
-        let _turn = self.kept_addresses.turn.lock().await;
-        if !self.kept_addresses.left.swap(false, Ordering::Relaxed) {
+        let _turn = self.reserved_addresses.turn.lock().await;
+        if !self.reserved_addresses.left.swap(false, Ordering::Relaxed) {
             return Ok(None);
         }
         let router = self.router().await?;
@@ -146,10 +146,10 @@ impl Plugin {
         };
         for held in report.holders().filter(is_left) {
             // There may be more such addresses.
-            self.kept_addresses.look_again();
+            self.reserved_addresses.request_scan();
             let addr = held.cidr.addr();
             let fits = wanted.map_or(pool.range.contains(addr), |wanted| wanted == addr);
-            if !fits || !self.kept_addresses.begin(&held.container) {
+            if !fits || !self.reserved_addresses.begin(&held.container) {
                 continue;
             }
             // It is its holder's already, so there is nothing to wait for; unless another host has it now.
