@@ -7,18 +7,14 @@
 //! Invariants: an answer or a message comes after the [`Event::Persist`] with the state that it depends on. An
 //! address given to a container is in a range that this peer owns. Creating an allocator allocates nothing.
 
-mod allocate;
 pub(crate) mod bootstrap;
 pub(crate) mod exchange;
-mod handover;
 pub(crate) mod lease;
 pub(crate) mod reconcile;
-mod restore;
 pub(crate) mod retire;
 pub(crate) mod reuse_without_lease;
 pub(crate) mod status;
 pub(crate) mod takeover;
-pub(crate) mod waiting;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -31,22 +27,24 @@ use self::bootstrap::election::Election;
 use self::lease::Lease;
 use self::lease::elector::Renewals;
 use self::reconcile::Settling;
-use self::restore::check_config;
 use self::retire::Retiring;
 use self::reuse_without_lease::Returning;
 use self::takeover::TakeoverConsensus;
-use crate::addr::{Addr, Cidr};
-use crate::allocations::{ContainerId, Hold, Space};
+use crate::addr::{Addr, Cidr, Span, Unfit};
+use crate::allocations::{ContainerId, Hold, Holding, Space};
 use crate::codec::unknown;
 use crate::digest::Digest;
-use crate::event::{Config, Event};
-use crate::lease_rules::Clock;
-use crate::message::Message;
+use crate::event::{Config, Event, Init};
+use crate::lease_rules::{Clock, Rule};
+use crate::message::{Denial, Message};
 use crate::paxos::Acceptor;
-use crate::requests::{AddressRequest, Answer, FreeError, Pending, RequestError, RequestId};
-use crate::ring::Ring;
+use crate::quarantine::Quarantines;
+use crate::requests::{
+    AddressRequest, Answer, FreeError, MAX_PENDING, Pending, RequestError, RequestId,
+};
+use crate::ring::{Ring, SavedRing, Takeover};
 use crate::space_requests::SpaceRequests;
-use crate::state::{LoadError, Saved, Votes};
+use crate::state::{Allocation, LoadError, Saved, Votes};
 use crate::sync::Sync;
 
 /// The shortest delay before a peer that came within reach is asked to vote. Up to as much again is added at
@@ -483,4 +481,377 @@ impl Allocator {
         }
         self.out.events.extend(self.out.effects.drain(..));
     }
+
+    /// Accepts a request, or refuses it at once.
+    pub(crate) fn submit(&mut self, id: RequestId, request: AddressRequest, now: Instant) {
+        match self.refusal(&request) {
+            Some(error) => self.answer(id, Err(error)),
+            None => self.pending.push(Pending { id, request }),
+        }
+        self.work(now);
+    }
+
+    fn refusal(&self, request: &AddressRequest) -> Option<RequestError> {
+        let pool = self.config.pool;
+        let error = match request {
+            AddressRequest::Allocate { subnet, .. } => {
+                let subnet = *subnet;
+                if subnet.size() < Cidr::MIN_SUBNET {
+                    Some(RequestError::TooSmall { subnet })
+                } else if !subnet.overlaps(pool) {
+                    Some(RequestError::OutOfPool { subnet, pool })
+                } else if self.leaves_to_others(subnet) {
+                    Some(RequestError::Shared { subnet })
+                } else {
+                    None
+                }
+            }
+            AddressRequest::Claim { addr, prefix, .. } => claim_refusal(*addr, *prefix),
+            AddressRequest::Prime => None,
+        };
+        let full = self.pending.len() >= MAX_PENDING;
+        error.or(full.then_some(RequestError::TooMany))
+    }
+
+    /// Whether requests for this subnet are left to another system.
+    pub(crate) fn leaves_to_others(&self, subnet: Cidr) -> bool {
+        self.config.shared && subnet.prefix() <= self.config.default_subnet.prefix()
+    }
+
+    /// Answers the requests that can be answered.
+    pub(crate) fn serve(&mut self, now: Instant) {
+        if self.pending.is_empty() {
+            return;
+        }
+        let mut pass = Pass {
+            settling: self.settling(now),
+            claimed: self.claimed_by_others(now),
+            usable: self.usable(now),
+            exhausted: BTreeSet::new(),
+        };
+        for pending in std::mem::take(&mut self.pending) {
+            match self.try_serve(&pending.request, &mut pass) {
+                Some(outcome) => self.answer(pending.id, outcome),
+                None => self.pending.push(pending),
+            }
+        }
+    }
+
+    /// The outcome of a request, if it has one yet.
+    fn try_serve(&mut self, request: &AddressRequest, pass: &mut Pass) -> Option<Outcome> {
+        match request {
+            AddressRequest::Allocate { container, subnet } => {
+                if let Some((addr, holding)) = self.held_in(container, *subnet) {
+                    // Its own address again; an unsettled one once it is settled.
+                    return (holding.hold == Hold::Settled)
+                        .then(|| Ok(self.give(container, addr, subnet.prefix())));
+                }
+                if pass.settling || pass.exhausted.contains(subnet) {
+                    return None;
+                }
+                if let Some(addr) = self.returning.pick(*subnet, &pass.claimed) {
+                    return Some(Ok(self.give(container, addr, subnet.prefix())));
+                }
+                let us = self.config.us;
+                let own = &pass.usable;
+                let Some(addr) = self.space.pick(us, own, *subnet, &pass.claimed) else {
+                    pass.exhausted.insert(*subnet);
+                    return None;
+                };
+                self.space.set_cursor(addr);
+                Some(Ok(self.give(container, addr, subnet.prefix())))
+            }
+            AddressRequest::Claim {
+                container,
+                addr,
+                prefix,
+            } => {
+                let outcome = self.try_claim(container, *addr, pass)?;
+                Some(outcome.map(|()| {
+                    self.give(container, *addr, *prefix);
+                    Answer::Claimed
+                }))
+            }
+            AddressRequest::Prime => self.ring.is_some().then_some(Ok(Answer::Primed)),
+        }
+    }
+
+    /// Whether the container can have the address; `None` if that is not known yet.
+    fn try_claim(
+        &self,
+        container: &ContainerId,
+        addr: Addr,
+        pass: &Pass,
+    ) -> Option<Result<(), RequestError>> {
+        if !self.config.pool.contains(addr) {
+            return Some(Ok(()));
+        }
+        if let Some(by) = self.space.holder(addr).filter(|by| *by != container) {
+            let by = by.clone();
+            return Some(Err(RequestError::Held { addr, by }));
+        }
+        match self.space.get(container, addr).map(|h| h.hold) {
+            Some(Hold::Settled) => Some(Ok(())),
+            Some(Hold::Unsettled) => None,
+            Some(Hold::Conflict(peer)) => Some(Err(RequestError::InUse { addr, peer })),
+            None => {
+                let ring = self.ring.as_ref()?;
+                let rival = ring.claimants(addr).find(|peer| self.is_live(*peer));
+                let us = self.config.us;
+                let ours = ring.owner_of(addr) == Some(us);
+                let kept = self
+                    .space
+                    .quarantines
+                    .reserved_for_other(addr, us)
+                    .filter(|_| ours);
+                let usable = pass.usable.iter().any(|span| span.contains(addr));
+                let usable = usable || self.returning.contains(addr);
+                let free = !pass.settling && !pass.claimed.contains(&addr) && usable;
+                match rival.or(kept) {
+                    Some(peer) => Some(Err(RequestError::InUse { addr, peer })),
+                    None => free.then_some(Ok(())),
+                }
+            }
+        }
+    }
+
+    /// A container's address in a subnet, unless it lost it.
+    fn held_in(&self, container: &ContainerId, subnet: Cidr) -> Option<(Addr, Holding)> {
+        self.space.of(container).find(|(addr, holding)| {
+            let lost = matches!(holding.hold, Hold::Conflict(_));
+            Span::hosts(subnet).contains(*addr) && !lost
+        })
+    }
+
+    fn give(&mut self, container: &ContainerId, addr: Addr, prefix: u8) -> Answer {
+        let hold = Hold::Settled;
+        let holding = Holding { prefix, hold };
+        self.returning.take(addr);
+        if self.space.get(container, addr) != Some(holding) {
+            self.space.hold(container, addr, holding);
+            self.dirty();
+        }
+        Answer::Address { addr, prefix }
+    }
+
+    /// Refuses the claims to an address that its owner keeps.
+    pub(crate) fn deny_claims(&mut self, addr: Addr, peer: PeerName, why: Denial) {
+        let error = match why {
+            Denial::InUse | Denial::Reserved => RequestError::InUse { addr, peer },
+            Denial::RingFull => RequestError::RingFull { addr, peer },
+            Denial::NoLease => return, // it may yet grant it
+        };
+        let is_claim = |pending: &Pending| match &pending.request {
+            AddressRequest::Claim { addr: claimed, .. } => *claimed == addr,
+            AddressRequest::Allocate { .. } | AddressRequest::Prime => false,
+        };
+        self.answer_all(is_claim, &error);
+    }
+
+    /// Refuses the waiting requests that match.
+    pub(crate) fn answer_all(&mut self, of: impl Fn(&Pending) -> bool, error: &RequestError) {
+        let (gone, kept) = std::mem::take(&mut self.pending)
+            .into_iter()
+            .partition(|pending| of(pending));
+        self.pending = kept;
+        for pending in gone {
+            self.answer(pending.id, Err(error.clone()));
+        }
+    }
+
+    /// Takes over the ranges of a peer that is gone for good, and removes it from the electors. Returns how
+    /// many addresses those are. Does nothing if the peer is within reach, or is this one.
+    pub fn take_over(&mut self, peer: PeerName, now: Instant) -> u128 {
+        let Some(mut ring) = self.ring.clone().filter(|_| !self.is_live(peer)) else {
+            return 0;
+        };
+        if peer == self.config.us {
+            return 0;
+        }
+        let taken = ring.take_over(peer, self.config.us, Takeover::Stranger);
+        ring.mark_removed(peer, self.config.us);
+        if ring.digest() != self.digest {
+            self.set_ring(ring, now);
+            self.work(now);
+        }
+        taken
+    }
+
+    /// Hands all our ranges to a peer within reach, if possible one that owns some already, and ends all
+    /// requests and holdings in the pool. Returns the new owner. `None` if no peer is within reach or we own
+    /// nothing; then nothing has changed.
+    pub fn hand_over(&mut self, now: Instant) -> Option<PeerName> {
+        let mut ring = self.ring.clone()?;
+        let live = self.live();
+        let mut owners = ring.entries().values().map(|entry| entry.owner);
+        let new_owner = owners
+            .find(|owner| live.contains(owner))
+            .or_else(|| live.first().copied())?;
+        if ring.take_over(self.config.us, new_owner, Takeover::Owner) == 0 {
+            return None;
+        }
+        ring.mark_removed(self.config.us, new_owner);
+        self.space.clear();
+        self.answer_all(|_| true, &RequestError::HandedOver);
+        self.set_ring(ring, now);
+        // We may be gone before the new owner can ask for the ring, so the neighbours get it too.
+        let recipients: BTreeSet<_> = self.sync.neighbours().chain([new_owner]).collect();
+        for peer in recipients {
+            self.send_ring(peer, 0);
+        }
+        self.work(now);
+        Some(new_owner)
+    }
+
+    /// The state to save.
+    pub(crate) fn saved(&self) -> Saved {
+        let allocations = self.space.iter().map(|(container, addr, holding)| {
+            let conflict = match holding.hold {
+                Hold::Settled | Hold::Unsettled => None,
+                Hold::Conflict(peer) => Some(peer),
+            };
+            Allocation {
+                container: container.clone(),
+                addr,
+                prefix: holding.prefix,
+                conflict,
+            }
+        });
+        Saved {
+            us: self.config.us,
+            pool: self.config.pool,
+            ring: self.ring.as_ref().map(SavedRing::from_ring),
+            allocations: allocations.collect(),
+            acceptor: self.election.acceptor.clone(),
+            votes: self.takeover.votes().clone(),
+            quarantines: self.space.quarantines.saved(self.clock.last()),
+        }
+    }
+
+    /// Restores a saved state into a new allocator.
+    pub(crate) fn load(&mut self, saved: Saved, now: Instant) -> Result<(), LoadError> {
+        let (us, pool) = (self.config.us, self.config.pool);
+        if saved.us != us {
+            let saved = saved.us;
+            return Err(LoadError::OtherPeer { saved, us });
+        }
+        if saved.pool != pool {
+            let saved = saved.pool;
+            return Err(LoadError::OtherPool { saved, pool });
+        }
+        for allocation in saved.allocations {
+            self.load_allocation(allocation)?;
+        }
+        self.election = Election::new(saved.acceptor);
+        if self.config.rules.is_enforced(Rule::Votes) {
+            self.takeover = TakeoverConsensus::new(saved.votes);
+        }
+        self.space.quarantines = Quarantines::load(saved.quarantines, self.clock.uptime(now));
+        if let Some(ring) = saved.ring {
+            let ring = Ring::from_parts(pool, ring)?;
+            self.digest = ring.digest();
+            self.ring = Some(ring);
+            self.review_electorate(now);
+            self.review_holdings(now);
+            self.announce();
+        }
+        self.returning.begin(now);
+        self.flush();
+        Ok(())
+    }
+
+    /// Takes the addresses of this pool from another allocator's holdings, as if they had been restored: those
+    /// that another peer owns are claimed.
+    pub(crate) fn take_holdings(&mut self, other: &mut Self, now: Instant) {
+        let pool = self.config.pool;
+        let held: Vec<_> = other
+            .space
+            .iter()
+            .filter(|(_, addr, _)| pool.contains(*addr))
+            .map(|(container, addr, holding)| (container.clone(), addr, holding))
+            .collect();
+        if held.is_empty() {
+            return;
+        }
+        for (container, addr, holding) in held {
+            // Two containers may have the same address outside of all pools; the first one keeps it.
+            if self.space.holder(addr).is_none_or(|by| *by == container) {
+                let hold = match holding.hold {
+                    Hold::Settled | Hold::Unsettled => Hold::Settled,
+                    lost @ Hold::Conflict(_) => lost,
+                };
+                other.space.free(&container, addr);
+                self.space
+                    .hold(&container, addr, Holding { hold, ..holding });
+            }
+        }
+        self.dirty();
+        self.review_holdings(now);
+        self.work(now);
+        other.dirty();
+        other.work(now);
+    }
+
+    fn load_allocation(&mut self, allocation: Allocation) -> Result<(), LoadError> {
+        let Allocation {
+            container,
+            addr,
+            prefix,
+            conflict,
+        } = allocation;
+        let twice = self.space.holder(addr).is_some() || self.space.get(&container, addr).is_some();
+        if twice || Cidr::containing(addr, prefix).is_none() {
+            return Err(LoadError::Allocation { addr });
+        }
+        let hold = conflict.map_or(Hold::Settled, Hold::Conflict);
+        self.space.hold(&container, addr, Holding { prefix, hold });
+        if let Some(holder) = conflict {
+            self.effect(Event::Conflict {
+                container,
+                addr,
+                holder,
+            });
+        }
+        Ok(())
+    }
+}
+
+/// State shared by all requests of one pass.
+struct Pass {
+    /// Addresses are settling, so nothing new is given out.
+    settling: bool,
+    /// Addresses that other peers claim in the ring.
+    claimed: BTreeSet<Addr>,
+    /// The parts of our ranges that we have a lease on.
+    usable: Vec<Span>,
+    /// Subnets without a free address.
+    exhausted: BTreeSet<Cidr>,
+}
+
+type Outcome = Result<Answer, RequestError>;
+
+fn claim_refusal(addr: Addr, prefix: u8) -> Option<RequestError> {
+    let Some(subnet) = Cidr::containing(addr, prefix) else {
+        return Some(RequestError::Prefix { addr, prefix });
+    };
+    let is_host = Span::hosts(subnet).contains(addr);
+    (!is_host).then_some(RequestError::NotAHost { addr, prefix })
+}
+
+/// Checks a configuration.
+fn check_config(config: &Config) -> Result<(), LoadError> {
+    let pool = config.pool;
+    let subnet = config.default_subnet;
+    // An earlier release may have made such a pool. Taking part in it does no harm.
+    let why = pool.unfit().filter(|why| *why != Unfit::Reserved);
+    if let Some(why) = why {
+        return Err(LoadError::Unfit { pool, why });
+    }
+    if subnet.size() < Cidr::MIN_SUBNET || !subnet.overlaps(pool) {
+        return Err(LoadError::DefaultSubnet { subnet, pool });
+    }
+    if matches!(&config.init, Init::Seed(names) if names.is_empty()) {
+        return Err(LoadError::NoSeeds);
+    }
+    Ok(())
 }

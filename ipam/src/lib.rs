@@ -55,10 +55,10 @@ mod sync;
 pub use addr::{Addr, Cidr, CidrError, Unfit};
 pub use allocations::ContainerId;
 pub use allocator::Allocator;
+pub use allocator::status::WaitsFor;
 pub use allocator::status::{
     Conflict, Elector, Owner, PendingRequest, PendingTakeover, State, Status, Unsettled,
 };
-pub use allocator::waiting::WaitsFor;
 pub use decision::{Decision, Decree};
 pub use digest::{Digest, ParseDigestError};
 pub use event::{Config, Event, Init};

@@ -10,19 +10,19 @@
 //! configured pool is never dissolved; peers whose configured pools overlap refuse each other.
 //!
 //! Invariants: no two pools here overlap. A connection is synced when all its pools are.
+//!
+//! Pools are joined, and those inside of larger ones dissolved. Invariant: what moves from one pool to another is saved in its new place before it is deleted in the old
+//! one.
 
-mod forget;
-mod join;
-mod priming;
 mod removing;
-
-pub use join::MAX_CONFLICTING;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use rand_chacha::ChaCha20Rng;
-use rand_core::SeedableRng;
+use rand_core::{Rng, SeedableRng};
 use thiserror::Error;
 use weft_wire::{Malformed, PeerName};
 
@@ -30,12 +30,12 @@ use crate::addr::{Addr, Cidr, Unfit};
 use crate::allocations::ContainerId;
 use crate::allocator::Allocator;
 use crate::digest::Digest;
-use crate::event::{Event, Init};
+use crate::event::{Config, Event, Init};
 use crate::lease_rules::{Clock, Rules, Times};
 use crate::message::pool_of;
+use crate::paxos::Acceptor;
 use crate::requests::{Answer, FreeError, RequestError, RequestId};
-use crate::state::{LoadError, Saved};
-use priming::Priming;
+use crate::state::{Allocation, LoadError, Saved, Votes};
 
 /// The most pools of a peer. The ring of each can take up to a megabyte.
 pub const MAX_POOLS: usize = 128;
@@ -484,7 +484,254 @@ impl Pools {
     fn answer(&mut self, id: RequestId, result: Result<Answer, RequestError>) {
         self.out.push_back(Event::Answer { id, result });
     }
+
+    /// Forgets all that other peers have told this one: rings, votes, conflicts, and pools that are neither
+    /// configured nor used here. Containers keep their addresses, which are claimed in the ring that arrives next,
+    /// and requests keep waiting.
+    pub fn forget_rings(&mut self, now: Instant) {
+        self.conflicting.clear();
+        self.out.retain(|e| !matches!(e, Event::Send { .. }));
+        for pool in self.allocators.keys().copied().collect::<Vec<_>>() {
+            let is_configured = self.is_configured(pool);
+            // A vote for the first ring must not be forgotten.
+            if is_configured && self.allocators.get(&pool).is_some_and(|a| a.ring.is_none()) {
+                continue;
+            }
+            let Some(mut old) = self.allocators.remove(&pool) else {
+                continue;
+            };
+            let events = std::iter::from_fn(|| old.poll_event());
+            self.out
+                .extend(events.filter(|e| matches!(e, Event::Answer { .. })));
+            let saved = without_ring(old.saved());
+            let is_used = !saved.allocations.is_empty() || !old.pending.is_empty();
+            if (is_configured || is_used) && self.insert(pool, Some(saved), now).is_ok() {
+                if let Some(allocator) = self.allocators.get_mut(&pool) {
+                    allocator.pending = old.pending;
+                    allocator.dirty();
+                    allocator.work(now);
+                }
+            } else {
+                for pools in self.unsynced.values_mut() {
+                    pools.remove(&pool);
+                }
+                self.out.push_back(Event::Forget(pool));
+            }
+        }
+        for neighbour in self.neighbours.clone() {
+            self.handle_connected(neighbour, now);
+        }
+    }
+
+    /// Requests a ring for the default pool of each family. Other pools get theirs at the first request for an
+    /// address.
+    pub fn prime(&mut self, id: RequestId, now: Instant) {
+        let pools = Cidr::first_of_each_family(&self.config.pools);
+        if pools.is_empty() {
+            return self.answer(id, Err(RequestError::NoPool));
+        }
+        let (left, failed) = (pools.len(), None);
+        self.priming.insert(id, Priming { left, failed });
+        for pool in pools {
+            if let Some(allocator) = self.allocators.get_mut(&pool) {
+                allocator.prime(id, now);
+            }
+        }
+    }
+
+    /// Takes the answer of one pool. Returns the answer to the whole request once all pools have answered.
+    fn answered(
+        &mut self,
+        id: RequestId,
+        result: Result<Answer, RequestError>,
+    ) -> Option<Result<Answer, RequestError>> {
+        let Some(priming) = self.priming.get_mut(&id) else {
+            return Some(result);
+        };
+        priming.left -= 1;
+        if priming.left > 0 {
+            priming.failed = result.err();
+            return None;
+        }
+        let failed = self.priming.remove(&id)?.failed;
+        Some(failed.map_or(result, Err))
+    }
+
+    /// The allocator of a pool that another peer has. We join the pool if we have not yet.
+    fn allocator_for(
+        &mut self,
+        peer: PeerName,
+        pool: Cidr,
+        now: Instant,
+    ) -> Option<&mut Allocator> {
+        let inside = |other: &Cidr| other.overlaps(pool) && other.prefix() < pool.prefix();
+        // The peer dissolves its pool when it hears of ours.
+        if self
+            .allocators
+            .keys()
+            .any(|other| inside(other) && !self.is_configured(*other))
+        {
+            return None;
+        }
+        let is_here = self.allocators.contains_key(&pool);
+        if !is_here && self.gone.get(&pool).is_some_and(|until| now < *until) {
+            return None;
+        }
+        let joined = if is_here {
+            Ok(())
+        } else {
+            self.join(pool, now).map(drop)
+        };
+        if let Err(why) = joined {
+            if self.conflicting.len() >= MAX_CONFLICTING {
+                let (reachable, neighbours) = (&self.reachable, &self.neighbours);
+                let is_here =
+                    |peer: &PeerName| reachable.contains(peer) || neighbours.contains(peer);
+                self.conflicting.retain(|(_, peer), _| is_here(peer));
+            }
+            if self.conflicting.len() < MAX_CONFLICTING
+                || self.conflicting.contains_key(&(pool, peer))
+            {
+                self.conflicting.insert((pool, peer), why);
+            } else {
+                self.left_out += 1;
+            }
+            return None;
+        }
+        self.allocators.get_mut(&pool)
+    }
+
+    /// Joins a pool, and dissolves those inside of it.
+    fn join(&mut self, pool: Cidr, now: Instant) -> Result<(), AddPoolError> {
+        let overlapping: Vec<_> = self
+            .allocators
+            .keys()
+            .filter(|other| other.overlaps(pool))
+            .copied()
+            .collect();
+        let larger = |other: &&Cidr| other.prefix() <= pool.prefix() || self.is_configured(**other);
+        if let Some(with) = overlapping.iter().find(larger) {
+            return Err(AddPoolError::Overlaps { pool, with: *with });
+        }
+        if self.allocators.len() >= MAX_POOLS {
+            return Err(AddPoolError::TooMany);
+        }
+        if let Some(why) = pool.unfit() {
+            return Err(AddPoolError::Unfit { pool, why });
+        }
+        let full = |_| AddPoolError::TooMany;
+        self.insert(pool, None, now).map_err(full)?;
+        for inside in overlapping {
+            if let Some(old) = self.allocators.remove(&inside) {
+                self.dissolve(old, pool, now);
+            }
+        }
+        Ok(())
+    }
+
+    fn is_configured(&self, pool: Cidr) -> bool {
+        self.config.pools.contains(&pool)
+    }
+
+    /// Adds an allocator that knows what the others know. Addresses of the pool that were only recorded so far
+    /// are claimed.
+    fn insert(&mut self, pool: Cidr, saved: Option<Saved>, now: Instant) -> Result<(), LoadError> {
+        let mut allocator = self.build(pool, saved, now)?;
+        allocator.set_reachable(self.reachable.clone(), now);
+        for neighbour in &self.neighbours {
+            allocator.handle_connected(*neighbour, now);
+        }
+        for pools in self.unsynced.values_mut() {
+            pools.insert(pool);
+        }
+        for other in self.allocators.values_mut() {
+            allocator.take_holdings(other, now);
+        }
+        self.allocators.insert(pool, allocator);
+        self.review_room();
+        self.out.push_back(Event::Joined(pool));
+        Ok(())
+    }
+
+    fn build(
+        &mut self,
+        pool: Cidr,
+        saved: Option<Saved>,
+        now: Instant,
+    ) -> Result<Allocator, LoadError> {
+        let mut subnets = self.config.default_subnets.iter().copied();
+        let subnet = subnets.find(|subnet| subnet.overlaps(pool) && self.is_configured(pool));
+        let config = Config {
+            us: self.config.us,
+            pool,
+            default_subnet: subnet.unwrap_or(pool),
+            init: if self.config.pools.is_empty() {
+                Init::Observer
+            } else {
+                self.config.init.clone()
+            },
+            targets: self.config.targets,
+            shared: self.config.shared && self.is_configured(pool),
+            times: self.config.times,
+            rules: self.config.rules,
+            uptime: self.clock.uptime(now),
+        };
+        let mut seed = [0; 32];
+        self.rng.fill_bytes(&mut seed);
+        let mut allocator = Allocator::new(config, saved, seed, now)?;
+        allocator.retiring.allowed = !self.is_configured(pool);
+        // A configured pool is announced before it has a ring: distant peers have no other way to learn that
+        // theirs overlaps it.
+        if self.is_configured(pool) && allocator.digest() == Digest::NONE {
+            allocator.announce();
+            allocator.flush();
+        }
+        Ok(allocator)
+    }
+
+    /// Moves the holdings and requests of a pool to the one around it.
+    fn dissolve(&mut self, mut old: Allocator, around: Cidr, now: Instant) {
+        let pool = old.config.pool;
+        for pools in self.unsynced.values_mut() {
+            pools.remove(&pool);
+        }
+        if let Some(allocator) = self.allocators.get_mut(&around) {
+            allocator.take_holdings(&mut old, now);
+            for pending in std::mem::take(&mut old.pending) {
+                allocator.submit(pending.id, pending.request, now);
+            }
+        }
+        while let Some(event) = old.poll_event() {
+            if matches!(event, Event::Answer { .. }) {
+                self.out.push_back(event);
+            }
+        }
+        self.out.push_back(Event::Forget(pool));
+    }
 }
 
-#[cfg(test)]
-mod tests;
+fn without_ring(saved: Saved) -> Saved {
+    let uncontested = |allocation| Allocation {
+        conflict: None,
+        ..allocation
+    };
+    Saved {
+        ring: None,
+        allocations: saved.allocations.into_iter().map(uncontested).collect(),
+        acceptor: Acceptor::default(),
+        votes: Votes::default(),
+        quarantines: Vec::new(),
+        ..saved
+    }
+}
+
+/// What the pools have answered so far to one request.
+#[derive(Debug, Clone)]
+struct Priming {
+    /// How many pools have not answered.
+    left: usize,
+    failed: Option<RequestError>,
+}
+
+/// The most pools that [`Pools::conflicting`] records.
+pub const MAX_CONFLICTING: usize = 1024;

@@ -20,11 +20,11 @@
 //! one owner. No entry is older than the epoch of its range. `merge` is total, commutative, associative and
 //! idempotent.
 
-mod claims;
 mod electorate;
 mod epochs;
 mod saved;
-mod takeover;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -37,13 +37,9 @@ use weft_wire::PeerName;
 use crate::addr::{Addr, Cidr, Position, Span};
 use crate::digest::{Digest, Fnv, ParseDigestError};
 
-pub use claims::Claim;
-pub(crate) use claims::Claims;
-use claims::check_claims;
 pub(crate) use electorate::{Electorate, MAX_ELECTORS, blocking, majority};
 pub(crate) use epochs::{MAX_EPOCHS, TakeoverEpochs};
 pub use saved::SavedRing;
-pub(crate) use takeover::Takeover;
 
 /// The most entries of a ring. Each takes up to 38 bytes, so that the whole ring fits a control message
 /// ([`weft_wire::control::MAX_CONTROL`]).
@@ -408,6 +404,161 @@ impl Ring {
             self.entries.entry(token).or_insert(entry);
         }
     }
+
+    pub(crate) const fn claims(&self) -> &Claims {
+        &self.claims
+    }
+
+    /// Claims an address that a container here holds.
+    ///
+    /// # Errors
+    /// There are too many claims.
+    pub(crate) fn claim(&mut self, addr: Addr, us: PeerName) -> Result<(), GrantError> {
+        if self.claims.len() >= MAX_CLAIMS_TO_ADD && !self.claims.contains_key(&(addr, us)) {
+            return Err(GrantError::Full);
+        }
+        self.set_claim(addr, us, true);
+        Ok(())
+    }
+
+    /// Withdraws our claim.
+    pub(crate) fn withdraw(&mut self, addr: Addr, us: PeerName) {
+        if self.is_claimed_by(addr, us) {
+            self.set_claim(addr, us, false);
+        }
+    }
+
+    pub(crate) fn is_claimed_by(&self, addr: Addr, peer: PeerName) -> bool {
+        self.claims.get(&(addr, peer)).is_some_and(|c| c.held)
+    }
+
+    /// The peers that claim an address.
+    pub(crate) fn claimants(&self, addr: Addr) -> impl Iterator<Item = PeerName> + use<'_> {
+        let all = (addr, PeerName::from_bytes([0; 6]))..=(addr, PeerName::from_bytes([0xff; 6]));
+        self.claims
+            .range(all)
+            .filter(|(_, claim)| claim.held)
+            .map(|((_, claimant), _)| *claimant)
+    }
+
+    fn set_claim(&mut self, addr: Addr, us: PeerName, held: bool) {
+        let claim = self.claims.entry((addr, us));
+        let claim = claim.or_insert(Claim { stamp: 0, held });
+        claim.held = held;
+        claim.stamp = claim.stamp.saturating_add(1);
+    }
+
+    /// Gives all ranges of one peer to another; returns how many addresses those are.
+    pub(crate) fn take_over(&mut self, from: PeerName, to: PeerName, by: Takeover) -> u128 {
+        let taken = self.owned_by(from).into_iter().map(Span::size).sum();
+        let step = match by {
+            Takeover::Owner => 1,
+            Takeover::Stranger => TAKEOVER_STEP,
+        };
+        for entry in self.entries.values_mut().filter(|e| e.owner == from) {
+            *entry = entry.owned_anew(to, step);
+        }
+        taken
+    }
+
+    /// Removes an elector that is gone for good. `by` replaces it if no elector is left.
+    pub(crate) fn mark_removed(&mut self, peer: PeerName, by: PeerName) {
+        self.electorate.mark_removed(peer, by);
+    }
+
+    /// Applies a decision: the new electors, and the new owner of the ranges that were taken over. Entries
+    /// inside those are dropped, so the result is the same in every ring.
+    pub(crate) fn enact(
+        &mut self,
+        number: u32,
+        electors: &BTreeSet<PeerName>,
+        spans: &[Span],
+        new_owner: PeerName,
+        new_epoch: bool,
+    ) {
+        self.electorate.enact(number, electors);
+        let entry = Entry {
+            decision: number,
+            version: 1,
+            owner: new_owner,
+            stamp: 0,
+            free: 0,
+        };
+        let spans: Vec<_> = spans
+            .iter()
+            .map(|span| span.intersect(Span::of(self.pool)))
+            .filter(|span| !span.is_empty())
+            .collect();
+        for span in &spans {
+            self.split_at(span.end);
+            self.entries.retain(|token, _| !span.contains(*token));
+            self.entries.insert(span.first(), entry);
+        }
+        if new_epoch && !spans.is_empty() {
+            self.epochs.add(&spans, number);
+        }
+        self.check();
+    }
+
+    /// The owners of any part of these ranges.
+    pub(crate) fn owners_within(&self, spans: &[Span]) -> BTreeSet<PeerName> {
+        let inside = |other: Span| spans.iter().any(|span| span.overlaps(other));
+        self.ranges()
+            .filter(|(span, _)| inside(*span))
+            .map(|(_, entry)| entry.owner)
+            .collect()
+    }
+
+    /// The peers that lost ranges by decisions since `before`.
+    pub(crate) fn losers(&self, before: &Self) -> BTreeSet<PeerName> {
+        let known = before.electorate.decisions();
+        let decided: Vec<_> = self
+            .ranges()
+            .filter(|(_, entry)| entry.decision > known)
+            .map(|(span, _)| span)
+            .collect();
+        before.owners_within(&decided)
+    }
+
+    /// Drops entries that are older than the epoch of their range.
+    fn drop_void(&mut self) {
+        let epochs = &self.epochs;
+        self.entries
+            .retain(|token, entry| entry.decision >= epochs.at(token.to_bits()));
+    }
+
+    /// The digest of what a peer owns and of the electors: an elector that renews the peer's lease must agree
+    /// on both.
+    pub(crate) fn digest_of_part(&self, owner: PeerName) -> Digest {
+        let hash = Fnv::new().write(&self.id.bits.to_be_bytes());
+        let mut hash = self.digest_of_decisions(hash).write(b"part");
+        for (span, entry) in self.ranges().filter(|(_, entry)| entry.owner == owner) {
+            hash = hash
+                .write(&span.start.to_be_bytes())
+                .write(&span.end.to_be_bytes())
+                .write(&entry.decision.to_be_bytes())
+                .write(&entry.version.to_be_bytes());
+        }
+        Digest(hash.finish())
+    }
+
+    /// The words in it are part of the protocol: all releases must get the same digest.
+    fn digest_of_decisions(&self, hash: Fnv) -> Fnv {
+        let mut hash = hash.write(&self.electorate.decisions().to_be_bytes());
+        for elector in self.electorate.named() {
+            hash = hash.write(&elector.to_bytes());
+        }
+        for (peer, by) in self.electorate.removed() {
+            hash = hash.write(b"gone").write(&peer.to_bytes());
+            hash = hash.write(&by.to_bytes());
+        }
+        for (span, decision) in self.epochs.iter() {
+            hash = hash.write(b"cover").write(&decision.to_be_bytes());
+            hash = hash.write(&span.start.to_be_bytes());
+            hash = hash.write(&span.end.to_be_bytes());
+        }
+        hash
+    }
 }
 
 impl Entry {
@@ -478,5 +629,42 @@ fn divide(span: Span, peers: &[PeerName], entries: &mut BTreeMap<Addr, Entry>) {
     divide(upper, high, entries);
 }
 
-#[cfg(test)]
-mod tests;
+/// A peer's claim to one address. Ordered as claims are merged: the larger one wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Claim {
+    /// Grows with every change.
+    pub stamp: u32,
+    /// Whether a container of the claimant holds the address.
+    pub held: bool,
+}
+
+/// All claims, by address and claimant.
+pub(crate) type Claims = BTreeMap<(Addr, PeerName), Claim>;
+
+fn check_claims(pool: Cidr, list: &[(Addr, PeerName, Claim)]) -> Result<Claims, RingError> {
+    let mut claims = Claims::new();
+    for (addr, claimant, claim) in list {
+        let key = (*addr, *claimant);
+        if !pool.contains(*addr) {
+            return Err(RingError::Outside(*addr));
+        }
+        if claims
+            .last_key_value()
+            .is_some_and(|(last, _)| *last >= key)
+        {
+            return Err(RingError::Order(*addr));
+        }
+        claims.insert(key, *claim);
+    }
+    Ok(claims)
+}
+
+/// Who hands a peer's ranges to another one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Takeover {
+    /// The peer itself, which knows its last version.
+    Owner,
+    /// Another peer, at the operator's command.
+    Stranger,
+}

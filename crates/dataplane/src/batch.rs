@@ -325,8 +325,10 @@ pub(super) mod tests {
             return;
         }
         run_in(&NetNs::create().unwrap(), || {
-            let runtime = tokio::runtime::Builder::new_current_thread();
-            let mut runtime = runtime.enable_all().build().unwrap();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap();
             runtime.block_on(async {
                 let netlink = Netlink::new().unwrap();
                 netlink.add_veth("u0", "u1").await.unwrap();

@@ -130,8 +130,10 @@ fn in_namespace(test: impl AsyncFnOnce(Netlink) + Send) {
         return;
     }
     run_in(&NetNs::create().unwrap(), || {
-        let runtime = tokio::runtime::Builder::new_current_thread();
-        let mut runtime = runtime.enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         runtime.block_on(async { test(Netlink::new().unwrap()).await });
     })
     .unwrap();

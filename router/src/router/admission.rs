@@ -5,6 +5,12 @@
 //! differently. An established connection is never given up for another one of the same run, and
 //! before a second run of a peer is believed (a restart, or a clone of its disk?) the first one is
 //! asked for a sign of life.
+//!
+//! Two live routers with one name, as when a virtual machine is copied: the one that started later leaves the mesh for
+//! a while, so that peers need not choose.
+//!
+//! Peers that have connections with both refuse the later one themselves (`admission.rs`); this is for two routers
+//! without a common neighbour.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -12,6 +18,9 @@ use std::time::{Duration, Instant};
 use weft_wire::control::{Hello, Refusal, RefusalReason, Suite};
 use weft_wire::{Cidr, PeerName, PeerUid};
 
+use super::Router;
+use super::connection_budget::Slot;
+use super::teardown::{End, InheritedState};
 use crate::ciphers::{agree, of_silent};
 use crate::control::Side;
 use crate::key_rotation::Keys;
@@ -19,10 +28,6 @@ use crate::neighbours::link::{Link, Origin, Stage, Up};
 use crate::probes::liveness::Liveness;
 use crate::probes::path_mtu::PathMtu;
 use crate::{ConnId, Event};
-
-use super::Router;
-use super::connection_budget::Slot;
-use super::teardown::{End, InheritedState};
 
 /// The decision about a connection after its `Hello`.
 #[derive(Debug, PartialEq, Eq)]
@@ -322,6 +327,19 @@ impl Router {
             link.stage = stage;
         }
     }
+
+    /// Another live router with our name started before us: ends all connections and makes none for a minute.
+    pub fn hold_off(&mut self, why: &str, now: Instant) {
+        self.holds_off = Some((now + HOLD_OFF, why.to_owned()));
+        self.refuse_all(RefusalReason::Clone, why, now);
+        self.finish(now);
+    }
+
+    /// Why every connection is refused, while this router holds off.
+    pub(super) fn holding_off(&self) -> Option<Refusal> {
+        let (_, why) = self.holds_off.as_ref()?;
+        Some(Refusal::new(RefusalReason::Clone, why))
+    }
 }
 
 fn name_clash(with: SocketAddr) -> Refusal {
@@ -352,3 +370,5 @@ const STANDBY: Duration = Duration::from_secs(10);
 /// How long the peer of a contested connection has to show that it lives. Over UDP it is asked at
 /// once; if that is broken, a control heartbeat comes within 5 s.
 const CONTEST: Duration = Duration::from_secs(6);
+/// How long to hold off: by then the other router may be gone or renamed.
+const HOLD_OFF: Duration = Duration::from_secs(60);

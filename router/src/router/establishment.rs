@@ -18,7 +18,7 @@ use crate::neighbours::link::{HELLO_TIMEOUT, KEEPALIVE_TIMEOUT, Link, Stage};
 use crate::probes::path_mtu::PathMtu;
 use crate::{ConnId, Event};
 
-use super::control_stream::name_of;
+use super::name_of;
 use super::teardown::End;
 use super::{Router, relayed_control};
 

@@ -1,8 +1,6 @@
 //! The router's control side: one state machine, made of smaller ones.
 //!
-//! * `mod.rs`: what the node calls.
-//! * `control_stream.rs`: the bytes of a control connection, in and out.
-//! * `duplicate_identity.rs`: another router with our name.
+//! * `mod.rs`: what the peer calls, the bytes of control connections, and messages to peers further away.
 //! * `outbound.rs`: connections that we dial.
 //! * `admission.rs`: who may be a peer's connection; refusals, clones, duplicates.
 //! * `connection_budget.rs`: who is worth a connection when there are too many for all.
@@ -10,27 +8,26 @@
 //! * `teardown.rs`: how a connection ends, and who is notified.
 //! * `event_queue.rs`: the order in which events reach the node.
 //! * `datapaths.rs`: which peers the kernel carries frames to.
-//! * `messages.rs`: messages to peers further away.
 //! * `relayed_control.rs`: control connections that go over peers in between.
 //! * `report.rs`: status reports.
 //!
 //! Invariants, checked by `check` in tests: `peers` names exactly the connections that are `Up`, each
 //! under its peer's name; no session number is used twice.
+//!
+//! A message to a peer goes over the connection with its destination if there is one, established or not, else along the
+//! control routes. Invariant: each relay decrements its hop limit, so that differing views of the mesh can lose a
+//! message but not keep it going round.
 
 mod admission;
 mod connection_budget;
-mod control_stream;
 mod datapaths;
-mod duplicate_identity;
 mod establishment;
 mod event_queue;
-mod messages;
 mod outbound;
 mod relayed_control;
 mod report;
 mod revocation;
 mod teardown;
-
 #[cfg(test)]
 mod tests;
 
@@ -41,19 +38,20 @@ use std::time::{Duration, Instant};
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
+use thiserror::Error;
 use weft_wire::PeerName;
-use weft_wire::control::{Refusal, RefusalReason};
-use weft_wire::message::{Heartbeat, Probe};
+use weft_wire::control::{Control, MAX_CONTROL, Refusal, RefusalReason, Routed};
+use weft_wire::message::{HOP_LIMIT, Heartbeat, Probe};
 use zeroize::Zeroizing;
 
-use crate::ciphers::emit;
-use crate::control::{Credentials, Side};
+use crate::ciphers::{emit, joins, parse};
+use crate::control::{Channel, Credentials, Side, Step};
 use crate::dialling::discovery::Discovery;
 use crate::dialling::failures::Failures;
 use crate::dialling::targets::Targets;
 use crate::fast_datapath::{FastDatapath, Support};
 use crate::handshake_limits::{HandshakeLimits, HandshakeRefusal, LOCKOUT_TIME};
-use crate::neighbours::link::{Link, Origin};
+use crate::neighbours::link::{Link, Origin, Stage};
 use crate::neighbours::link_table::LinkTable;
 use crate::neighbours::relayed::Relays;
 use crate::neighbours::selection::NeighbourSelection;
@@ -61,11 +59,10 @@ use crate::routing::mesh::Mesh;
 use crate::routing::routes::Routes;
 use crate::routing::topology::{LinkState, Topology};
 use crate::{Config, ConnId, Event, Psk};
-
 use event_queue::EventQueue;
-pub use messages::SendError;
-pub use outbound::PeerInfo;
 use teardown::End;
+
+pub use outbound::PeerInfo;
 
 /// The control side of one peer.
 #[derive(Debug)]
@@ -451,6 +448,208 @@ impl Router {
         let routes = routes.then_some(Event::RoutesChanged);
         self.events.extend(links.into_iter().chain(routes));
     }
+
+    fn open(&mut self, conn: ConnId, side: Side, remote: SocketAddr, origin: Origin, now: Instant) {
+        let mut seed = [0; 32];
+        self.rng.fill_bytes(&mut seed);
+        let dial = match &origin {
+            Origin::Target(target) => self.targets.dial(target),
+            Origin::Discovered(candidate) => self.discovery.dial(candidate.peer),
+            Origin::Inbound | Origin::Relayed { .. } => None,
+        };
+        let refused = dial.map_or(0, |dial| dial.refused());
+        let channel = Channel::new(side, self.credentials.clone(), seed, refused);
+        let link = Link::new(side, remote, origin, channel, now);
+        self.conns.links.insert(conn, link);
+        self.transmit(conn, now);
+    }
+
+    /// Processes what a connection has received, in order.
+    fn read(&mut self, conn: ConnId, now: Instant) {
+        while let Some(link) = self.conns.links.get_mut(&conn) {
+            if link.is_held() {
+                return;
+            }
+            match link.channel.step() {
+                Ok(Some(step)) => self.take_step(conn, step, now),
+                Ok(None) => break,
+                Err(error) => self.end(conn, End::Broken(error), now),
+            }
+        }
+        self.transmit(conn, now);
+        let link = self.conns.links.get_mut(&conn);
+        if link.is_some_and(|link| link.has_heard(now)) {
+            self.sign_of_life(conn, now);
+        }
+    }
+
+    fn take_step(&mut self, conn: ConnId, step: Step, now: Instant) {
+        let Some(link) = self.conns.links.get_mut(&conn) else {
+            return;
+        };
+        let greeting = matches!(link.stage, Stage::Greeting { .. });
+        match step {
+            Step::Secured { key, ciphers } => {
+                link.key = Some(key);
+                link.ciphers = parse(&ciphers);
+                link.joins = joins(&ciphers);
+                // The accepting side answers when it has decided, so that nobody is connected at
+                // one end and refused at the other.
+                if link.side == Side::Initiator {
+                    self.greet(conn, now);
+                }
+            }
+            Step::Refused(refusal) | Step::Message(Control::Refusal(refusal)) => {
+                self.end(conn, End::Refused(refusal), now);
+            }
+            Step::Message(Control::Hello(hello)) if greeting => self.meet(conn, hello, now),
+            Step::Message(message) if greeting => self.not_due(conn, name_of(&message), now),
+            Step::Message(message) => self.take_message(conn, message, now),
+        }
+    }
+
+    /// Sends our `Hello`, once.
+    fn greet(&mut self, conn: ConnId, now: Instant) {
+        let Some(link) = self.conns.links.get_mut(&conn) else {
+            return;
+        };
+        if !std::mem::replace(&mut link.greeted, true) {
+            let remote = link.remote.ip();
+            let mut hello = self.config.hello(remote);
+            // Where frames will go is not known yet.
+            hello.trusts &= !self.conns.relays.contains(conn);
+            self.send_control(conn, &Control::Hello(hello), now);
+        }
+    }
+
+    fn not_due(&mut self, conn: ConnId, what: &str, now: Instant) {
+        let refusal = Refusal::new(RefusalReason::Protocol, format!("a {what} was not due"));
+        self.end(conn, End::Refuse(refusal), now);
+    }
+
+    fn send_control(&mut self, conn: ConnId, message: &Control, now: Instant) {
+        let Some(link) = self.conns.links.get_mut(&conn) else {
+            return;
+        };
+        match link.channel.send(message) {
+            Ok(()) => self.transmit(conn, now),
+            Err(_) => self.hang_up(conn, "its encryption key has reached its usage limit", now),
+        }
+    }
+
+    fn transmit(&mut self, conn: ConnId, now: Instant) {
+        let link = self.conns.links.get_mut(&conn);
+        let bytes = link.map(|link| link.channel.take_output());
+        if let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) {
+            self.write(conn, bytes, now);
+        }
+    }
+
+    /// Sends a message to the same kind of state machine on another peer. Delivery is not guaranteed.
+    ///
+    /// # Errors
+    /// The peer cannot be reached, the rate limit is exceeded, or the message is too long.
+    pub fn send(&mut self, to: PeerName, body: Vec<u8>, now: Instant) -> Result<(), SendError> {
+        let conn = self.connection_to(to).ok_or(SendError::NoRoute(to))?;
+        if self.has_room(conn, body.len(), now) {
+            self.send_urgent(to, body, now)
+        } else {
+            Err(SendError::Busy(to))
+        }
+    }
+
+    /// The same for an essential message, which is sent however busy the route is.
+    ///
+    /// # Errors
+    /// The peer cannot be reached, or the message is too long.
+    pub fn send_urgent(
+        &mut self,
+        to: PeerName,
+        body: Vec<u8>,
+        now: Instant,
+    ) -> Result<(), SendError> {
+        if body.len() > MAX_BODY {
+            return Err(SendError::TooLong(body.len()));
+        }
+        let conn = self.connection_to(to).ok_or(SendError::NoRoute(to))?;
+        let message = Control::Routed(Routed {
+            source: self.config.name,
+            destination: to,
+            hops: HOP_LIMIT,
+            body,
+        });
+        self.send_control(conn, &message, now);
+        self.finish(now);
+        Ok(())
+    }
+
+    /// Sends a gossip envelope to a neighbour, or to a peer that is about to be one.
+    ///
+    /// # Errors
+    /// The peer has no connection with us, or the envelope is too long.
+    pub fn send_gossip(
+        &mut self,
+        to: PeerName,
+        bytes: Vec<u8>,
+        now: Instant,
+    ) -> Result<(), SendError> {
+        if bytes.len() > MAX_BODY {
+            return Err(SendError::TooLong(bytes.len()));
+        }
+        let conn = self.conns.direct(to).ok_or(SendError::NoRoute(to))?;
+        self.send_control(conn, &Control::Gossip(bytes), now);
+        self.finish(now);
+        Ok(())
+    }
+
+    /// A neighbour has passed a message to us.
+    fn take_routed(&mut self, from: ConnId, routed: Routed, now: Instant) {
+        let up = self.conns.links.up_mut(from);
+        if !up.is_some_and(|up| up.received_messages.take(0, now)) {
+            self.relayed_dropped += 1;
+            return;
+        }
+        let neighbour = self.conns.links.get(&from).and_then(|link| link.name());
+        let is_direct = Some(routed.source) == neighbour && routed.destination == self.config.name;
+        if !is_direct && neighbour.is_some_and(|peer| self.is_muted(peer)) {
+            return;
+        }
+        if routed.destination == self.config.name {
+            let (from, body) = (routed.source, routed.body);
+            return self.events.push_back(Event::Message { from, body });
+        }
+        // Looped, expired and unroutable messages are dropped: a sender that waits for a reply
+        // needs a deadline anyway.
+        let onward = self.onward(from, routed.source, routed.destination);
+        let (Some(onward), Some(hops)) = (onward, routed.hops.checked_sub(1)) else {
+            return;
+        };
+        if self.has_room(onward, routed.body.len(), now) {
+            self.send_control(onward, &Control::Routed(Routed { hops, ..routed }), now);
+        }
+    }
+
+    /// Whether a connection's rate limit allows another message of this size. Senders are not authenticated, so the
+    /// limit is per connection: no peer can make others fill a third peer's queue.
+    fn has_room(&mut self, conn: ConnId, bytes: usize, now: Instant) -> bool {
+        let up = self.conns.links.up_mut(conn);
+        let has_room = up.is_some_and(|up| up.messages.take(bytes, now));
+        self.relayed_dropped += u64::from(!has_room);
+        has_room
+    }
+
+    /// The connection control messages for this peer go over, never a relayed one.
+    fn connection_to(&self, to: PeerName) -> Option<ConnId> {
+        self.conns
+            .direct(to)
+            .or_else(|| self.conns.direct(*self.mesh.routes().control.get(&to)?))
+    }
+
+    /// Where to pass on a message that came by `from`; nowhere if it would go back, or if it is our own.
+    fn onward(&self, from: ConnId, source: PeerName, to: PeerName) -> Option<ConnId> {
+        let way = self.connection_to(to)?;
+        (way != from && source != self.config.name).then_some(way)
+    }
 }
 
 impl Conns {
@@ -470,3 +669,34 @@ impl Conns {
 
 /// How long a refused connection stays open, so that the other side can read the reason.
 const LINGER: Duration = Duration::from_secs(2);
+
+fn name_of(message: &Control) -> &'static str {
+    match message {
+        Control::Hello(_) => "hello",
+        Control::Refusal(_) => "refusal",
+        Control::Heartbeat => "heartbeat",
+        Control::Key(_) => "key",
+        Control::Ready(_) => "ready",
+        Control::Gossip(_) => "gossip",
+        Control::Routed(_) => "routed message",
+        Control::FastDatapath(_) => "word about the fast datapath",
+        Control::Relayed(_) => "relayed piece",
+    }
+}
+
+/// A message cannot be sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum SendError {
+    /// There is no route to the peer.
+    #[error("no route to peer {0}")]
+    NoRoute(PeerName),
+    /// The rate limit of that route is exceeded.
+    #[error("too many messages go to peer {0}")]
+    Busy(PeerName),
+    /// It is longer than a control message may be.
+    #[error("a message of {0} bytes is too long; {MAX_BODY} may be sent")]
+    TooLong(usize),
+}
+
+/// The longest control message, less the fields of a routed message.
+const MAX_BODY: usize = MAX_CONTROL - 14;

@@ -143,8 +143,10 @@ mod tests {
 
     #[test]
     fn without_a_router_there_is_still_what_the_host_says() {
-        let runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         let folder = tempfile::tempdir().unwrap();
         let client = Client::new(folder.path().join("weft.sock"));
         let text = runtime.block_on(everything(&client));

@@ -3,34 +3,33 @@
 //! Only a local unix socket is supported, since namespaces on another host are inaccessible. Nothing here may run
 //! inside a call from Docker to a plugin: it would deadlock.
 
-use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-use hyper::Method;
-use serde_json::json;
-use thiserror::Error;
-use weft_api::project::{Claim, project_of};
-use weft_api::service::HEALTH_LABEL;
-use weft_api::{ContainerId, ContainerIdError};
-
 mod call;
 mod daemon;
 pub(crate) mod model;
 mod names;
-mod networks;
-mod plugins;
-mod restart;
-mod service;
 
+use std::ffi::OsStr;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use hyper::{Method, StatusCode};
+use serde_json::json;
+use thiserror::Error;
+use weft_api::project::{Claim, project_of};
+use weft_api::service::HEALTH_LABEL;
+use weft_api::types::is_engine_id;
+use weft_api::{Cidr, ContainerId, ContainerIdError};
+use weft_wire::MacAddr;
+
+use self::model::{Network, Plugin};
 use call::{Call, escape};
+use model::{ContainerDetails, ContainerSummary, EndpointSettings, EventMessage};
+
 pub(crate) use daemon::{Body, full};
 pub use daemon::{Daemon, DaemonError};
-use model::{ContainerDetails, ContainerSummary, EndpointSettings, EventMessage};
 pub use names::DockerNames;
 pub(crate) use names::{NameSources, aliases_at, is_made_up, project_service};
-pub(crate) use networks::RunningEndpoint;
-pub use service::Service;
 
 /// The id prefix for interfaces on Docker's networks, and for their names.
 pub const ENDPOINT_PREFIX: &str = "docker-endpoint:";
@@ -233,6 +232,295 @@ impl Docker {
     fn delete(&self, target: &str) -> Call<'_> {
         self.daemon.call(Method::DELETE, target).timeout(TIMEOUT)
     }
+
+    /// All networks of this name: Docker allows several.
+    pub(crate) async fn networks_called(&self, name: &str) -> Result<Vec<Network>, DockerError> {
+        self.networks_with(|network| network.name == name).await
+    }
+
+    /// All networks of some drivers.
+    pub(crate) async fn networks(
+        &self,
+        driver: impl Fn(&str) -> bool,
+    ) -> Result<Vec<Network>, DockerError> {
+        self.networks_with(|network| driver(&network.driver)).await
+    }
+
+    async fn networks_with(
+        &self,
+        wanted: impl Fn(&Network) -> bool,
+    ) -> Result<Vec<Network>, DockerError> {
+        let mut networks: Vec<Network> = self.get("/networks").read().await?;
+        networks.retain(wanted);
+        Ok(networks)
+    }
+
+    /// The driver of the network called so; none if there is no such network.
+    pub async fn driver_of_network(&self, name: &str) -> Result<Option<String>, DockerError> {
+        let path = format!("/networks/{}", escape(name));
+        let found = self.get(&path).find::<Network>().await?;
+        Ok(found.map(|found| found.driver))
+    }
+
+    /// The interfaces of all running containers, as far as they have a MAC.
+    pub(crate) async fn running_endpoints(&self) -> Result<Vec<RunningEndpoint>, DockerError> {
+        let cidr =
+            |addr: &str, prefix: i64| Cidr::new(addr.parse().ok()?, prefix.try_into().ok()?).ok();
+        let mut found = Vec::new();
+        for id in self.running().await? {
+            // It may have ended meanwhile.
+            let Some(details) = self.details(id.as_str()).find::<ContainerDetails>().await? else {
+                continue;
+            };
+            for end in details.network_settings.networks.into_values() {
+                let addresses = [
+                    cidr(&end.ipv4, end.ipv4_prefix),
+                    cidr(&end.ipv6, end.ipv6_prefix),
+                ];
+                if let Ok(mac) = end.mac.parse() {
+                    found.push(RunningEndpoint {
+                        id: end.endpoint_id,
+                        container: details.name.trim_start_matches('/').to_owned(),
+                        sandbox: details.network_settings.sandbox_key.clone(),
+                        mac,
+                        addresses: addresses.into_iter().flatten().collect(),
+                    });
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// The names of all containers on networks of some drivers, whether they run or not, and what each network is called.
+    ///
+    /// # Errors
+    /// The daemon does not answer.
+    pub async fn containers_on(
+        &self,
+        driver: impl Fn(&str) -> bool,
+    ) -> Result<Vec<(String, Vec<String>)>, DockerError> {
+        let mut found = Vec::new();
+        for network in self.networks(driver).await? {
+            let listed = self.list("network", &network.id).await?;
+            let mut names: Vec<_> = listed
+                .iter()
+                .filter_map(|listed| listed.names.first())
+                .map(|name| name.trim_start_matches('/').to_owned())
+                .collect();
+            names.sort();
+            if !names.is_empty() {
+                found.push((network.name, names));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Whether a container is on this network, or will be when it starts.
+    pub async fn is_network_used(&self, id: &str) -> Result<bool, DockerError> {
+        Ok(!self.list("network", id).await?.is_empty())
+    }
+
+    /// Removes a network that no container is on.
+    ///
+    /// # Errors
+    /// The daemon does not answer, or a container is on it.
+    pub async fn remove_network(&self, name: &str) -> Result<(), DockerError> {
+        let path = format!("/networks/{}", escape(name));
+        Ok(self.delete(&path).run().await?)
+    }
+
+    /// Makes a network with one subnet, whose addresses the same driver gives out; its id.
+    ///
+    /// # Errors
+    /// The daemon does not answer, or its driver refuses.
+    pub(crate) async fn create_network(
+        &self,
+        name: &str,
+        driver: &str,
+        subnet: Cidr,
+    ) -> Result<String, DockerError> {
+        let ipam = json!({ "Driver": driver, "Config": [{ "Subnet": subnet.to_string() }] });
+        let network = json!({ "Name": name, "Driver": driver, "IPAM": ipam });
+        let made: Network = self.post("/networks/create").json(&network).read().await?;
+        Ok(made.id)
+    }
+
+    /// Moves stopped containers from a deleted network of this name to the new one, and returns their names. Docker
+    /// refers to networks by id, so they would otherwise fail to start.
+    pub async fn reconnect(&self, name: &str, id: &str) -> Result<Vec<String>, DockerError> {
+        let mut moved = Vec::new();
+        for summary in self.list("network", name).await? {
+            let stopped = matches!(summary.state.as_str(), "exited" | "created");
+            let Some(container) = summary.id.filter(|_| stopped) else {
+                continue;
+            };
+            let mut details: ContainerDetails = self.details(&container).read().await?;
+            let end = details.network_settings.networks.remove(name);
+            let Some(mut end) = end.filter(|end| !["", id].contains(&end.network_id.as_str()))
+            else {
+                continue;
+            };
+            let leave = json!({ "Container": container, "Force": true });
+            let path = format!("/networks/{}/disconnect", escape(name));
+            self.post(&path).json(&leave).run().await?;
+            end.aliases.retain(|alias| !is_made_up(alias, &container));
+            let settings = json!({
+                "Aliases": end.aliases,
+                "IPAMConfig": end.ipam_config,
+                "Links": end.links,
+                "DriverOpts": end.driver_opts,
+            });
+            let join = json!({ "Container": container, "EndpointConfig": settings });
+            let path = format!("/networks/{}/connect", escape(id));
+            self.post(&path).json(&join).run().await?;
+            moved.push(details.name.trim_start_matches('/').to_owned());
+        }
+        Ok(moved)
+    }
+
+    /// Whether Docker runs its plugin of this name; none if it has none.
+    pub async fn plugin_is_enabled(&self, name: &str) -> Result<Option<bool>, DockerError> {
+        let path = format!("/plugins/{}/json", escape(name));
+        let found = self.get(&path).find::<Plugin>().await?;
+        Ok(found.map(|found| found.enabled))
+    }
+
+    /// Makes a plugin of an archive with its `config.json` and its `rootfs`.
+    pub async fn create_plugin(&self, name: &str, archive: Vec<u8>) -> Result<(), DockerError> {
+        let create = self.post(&format!("/plugins/create?name={}", escape(name)));
+        Ok(create.tar(archive).timeout(CREATE_TIMEOUT).run().await?)
+    }
+
+    /// Enables a plugin.
+    ///
+    /// # Errors
+    /// The daemon does not answer, or the plugin does not come up.
+    pub async fn enable_plugin(&self, name: &str) -> Result<(), DockerError> {
+        // Docker refuses the call without a timeout.
+        let path = format!(
+            "/plugins/{}/enable?timeout={PLUGIN_START_SECONDS}",
+            escape(name)
+        );
+        Ok(self.post(&path).run().await?)
+    }
+
+    /// Disables a plugin.
+    ///
+    /// # Errors
+    /// The daemon does not answer, or networks use the plugin.
+    pub async fn disable_plugin(&self, name: &str) -> Result<(), DockerError> {
+        let path = format!("/plugins/{}/disable", escape(name));
+        match self.post(&path).run().await {
+            Err(error) if error.status() == Some(StatusCode::CONFLICT) => {
+                let tagged = format!("{name}:latest");
+                let networks = self.networks(|driver| driver == name || driver == tagged);
+                let networks: Vec<_> = networks.await?.into_iter().map(|n| n.name).collect();
+                if networks.is_empty() {
+                    return Err(error.into());
+                }
+                let (plugin, networks) = (name.to_owned(), networks.join(" "));
+                Err(DockerError::PluginInUse { plugin, networks })
+            }
+            done => Ok(done?),
+        }
+    }
+
+    /// Removes a disabled plugin.
+    pub async fn remove_plugin(&self, name: &str) -> Result<(), DockerError> {
+        let path = format!("/plugins/{}", escape(name));
+        Ok(self.delete(&path).run().await?)
+    }
+
+    /// Ids and names of containers that should restart but that Docker failed to start because of weft. `network` names
+    /// Docker's weft network. Containers that never ran or were stopped have no such error.
+    ///
+    /// Docker tries only once, whatever the restart policy: the policy applies only after a successful start.
+    pub async fn given_up(&self, network: &str) -> Result<Vec<(String, String)>, DockerError> {
+        let mut found = Vec::new();
+        for summary in self.list("status", "exited").await? {
+            // A container that Docker failed to start never has exit code 0.
+            let well = summary.status.contains("(0)");
+            let Some(id) = summary.id.filter(|_| !well) else {
+                continue;
+            };
+            let details = self.details(&id).find().await?;
+            if let Some(details) = details.filter(|found| is_given_up(found, network)) {
+                found.push((id, details.name.trim_start_matches('/').to_owned()));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Starts a container.
+    ///
+    /// # Errors
+    /// The daemon does not answer, or cannot start it.
+    pub async fn start(&self, name: &str) -> Result<(), DockerError> {
+        let path = format!("/containers/{}/start", escape(name));
+        Ok(self.post(&path).run().await?)
+    }
+
+    /// # Errors
+    /// The daemon does not answer, or there is no such container.
+    pub(crate) async fn hosts_file(&self, name: &str) -> Result<HostsFile, DockerError> {
+        let found: ContainerDetails = self.details(name).read().await?;
+        if found.hosts_path.is_empty() {
+            return Err(DockerError::Incomplete {
+                name: name.to_owned(),
+                field: "path of /etc/hosts",
+            });
+        }
+        let (id, path) = (found.id, PathBuf::from(found.hosts_path));
+        let is_its = !id.is_empty() && path.ancestors().skip(1).any(|dir| dir.ends_with(&id));
+        Ok(HostsFile {
+            is_own: is_its || is_of_a_container(&path),
+            path,
+            hostname: found.config.hostname,
+            domain: found.config.domain,
+        })
+    }
+
+    /// Where a container's `resolv.conf` is on the host, and the servers that it was given with `--dns`.
+    pub(crate) async fn dns_settings(
+        &self,
+        name: &str,
+    ) -> Result<(PathBuf, Vec<String>), DockerError> {
+        let found: ContainerDetails = self.details(name).read().await?;
+        Ok((found.resolv_conf_path, found.host_config.dns))
+    }
+
+    /// The container called so; none if there is none.
+    pub async fn service(&self, name: &str) -> Result<Option<Service>, DockerError> {
+        let found = self.details(name).find::<ContainerDetails>().await?;
+        Ok(found.map(|found| Service {
+            running: found.state.is_some_and(|state| state.running),
+            restart: found.host_config.restart_policy.name,
+            variables: found.config.env,
+            arguments: found.args,
+        }))
+    }
+
+    /// Sets a container's restart policy, in the form of [`Service::restart`].
+    ///
+    /// # Errors
+    /// The daemon does not answer, or there is no such container.
+    pub async fn set_restart(&self, name: &str, restart: &str) -> Result<(), DockerError> {
+        // Docker 20.10 gives a container without a policy an empty one.
+        let is_known = restart.is_empty() || RESTARTING.contains(&restart);
+        let policy = if is_known { restart } else { "no" };
+        let change = json!({ "RestartPolicy": { "Name": policy } });
+        let path = format!("/containers/{}/update", escape(name));
+        Ok(self.post(&path).json(&change).run().await?)
+    }
+
+    /// Stops a container, and kills it after `seconds`.
+    ///
+    /// # Errors
+    /// The daemon does not answer, or there is no such container.
+    pub async fn stop(&self, name: &str, seconds: i32) -> Result<(), DockerError> {
+        let path = format!("/containers/{}/stop?t={seconds}", escape(name));
+        Ok(self.post(&path).run().await?)
+    }
 }
 
 /// Translates a Docker event, if it is relevant.
@@ -354,6 +642,118 @@ const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 /// How long Docker may take for one answer: it is slow while it starts many containers.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A running container's interface to one of Docker's networks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RunningEndpoint {
+    /// Docker's id for it.
+    pub(crate) id: String,
+    /// The container's name.
+    pub(crate) container: String,
+    /// The path of its network namespace.
+    pub(crate) sandbox: String,
+    pub(crate) mac: MacAddr,
+    pub(crate) addresses: Vec<Cidr>,
+}
+
+/// How long Docker may take to unpack and compress tens of megabytes, on a small host with other work.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a plugin may take until it answers Docker.
+const PLUGIN_START_SECONDS: i32 = 20;
+/// Substrings of Docker's error that show weft prevented a start: our error prefix, and Docker's messages for a missing
+/// or unresponsive plugin.
+const OUR_WORDS: [&str; 3] = ["weft: ", "plugin \"weft\" not found", "plugins%2Fweft.sock"];
+/// What stands before our errors if Docker puts its own words there.
+const BEFORE_OURS: &str = ": ";
+/// The prefix of the zero timestamp.
+const NEVER: &str = "0001-01-01";
+/// The restart policies by which Docker starts a container again.
+const RESTARTING: [&str; 3] = ["always", "unless-stopped", "on-failure"];
+
+impl DockerError {
+    /// Whether Docker itself refused, and will again, as opposed to weft's plugin, which may be waiting for the router.
+    pub(crate) fn is_refusal(&self) -> bool {
+        let Self::Api(DaemonError::Refused { message, .. }) = self else {
+            return false;
+        };
+        let [begin, ..] = OUR_WORDS;
+        let is_ours = |at: usize| at == 0 || message[..at].ends_with(BEFORE_OURS);
+        let by_plugin = message.match_indices(begin).any(|(at, _)| is_ours(at));
+        let without_plugin = OUR_WORDS[1..].iter().any(|words| message.contains(words));
+        !by_plugin && !without_plugin
+    }
+}
+
+/// See [`Docker::given_up`].
+fn is_given_up(found: &ContainerDetails, network: &str) -> bool {
+    let Some(state) = &found.state else {
+        return false;
+    };
+    let error = &state.error;
+    let on_ours = found.network_settings.networks.contains_key(network);
+    let network_was_gone = error.starts_with("network ") && error.ends_with(" not found");
+    let because_of_us =
+        (on_ours && network_was_gone) || OUR_WORDS.iter().any(|ours| error.contains(ours));
+    let ran = !state.started_at.is_empty() && !state.started_at.starts_with(NEVER);
+    let again = RESTARTING.contains(&found.host_config.restart_policy.name.as_str());
+    because_of_us && ran && again
+}
+
+/// What such a container was started with.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Service {
+    /// Whether it runs.
+    pub running: bool,
+    /// When Docker starts it by itself, as `docker run --restart` says it.
+    pub restart: String,
+    /// Its variables, as NAME=VALUE.
+    pub variables: Vec<String>,
+    /// What its program was called with.
+    pub arguments: Vec<String>,
+}
+
+impl Service {
+    /// The value of a variable, unless that is empty.
+    pub fn variable(&self, name: &str) -> Option<&str> {
+        let mut pairs = self
+            .variables
+            .iter()
+            .filter_map(|pair| pair.split_once('='));
+        pairs
+            .find(|(known, _)| *known == name)
+            .map(|(_, value)| value)
+            .filter(|value| !value.is_empty())
+    }
+
+    /// What follows a flag, with a blank or an equals sign between them.
+    pub fn argument(&self, flag: &str) -> Option<&str> {
+        let mut rest = self.arguments.iter();
+        let found = rest.find_map(|argument| argument.strip_prefix(flag))?;
+        match found.strip_prefix('=') {
+            Some(value) => Some(value),
+            None => rest.next().map(String::as_str).filter(|_| found.is_empty()),
+        }
+    }
+}
+
+/// A container's `/etc/hosts`, and what the container is called there.
+#[derive(Debug)]
+pub(crate) struct HostsFile {
+    pub(crate) path: PathBuf,
+    /// Whether the engine made it, for this container or for the one whose network it shares. Else somebody mounted it there,
+    /// and it may be the host's own.
+    pub(crate) is_own: bool,
+    pub(crate) hostname: String,
+    pub(crate) domain: String,
+}
+
+/// Whether this is where Docker keeps the `/etc/hosts` of a container, whichever: `.../containers/ID/hosts`.
+fn is_of_a_container(path: &Path) -> bool {
+    let folder = path.parent().filter(|_| path.ends_with("hosts"));
+    let id = folder.and_then(Path::file_name).and_then(OsStr::to_str);
+    let all = folder.and_then(Path::parent);
+    id.is_some_and(is_engine_id) && all.is_some_and(|all| all.ends_with("containers"))
+}
+
 #[cfg(test)]
 mod tests {
     use axum::Router;
@@ -467,5 +867,22 @@ mod tests {
             socket(Some("tcp://h:2375")),
             Err(DockerError::Remote(_))
         ));
+    }
+
+    #[test]
+    fn flags_and_variables_are_found_in_either_form() {
+        let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
+        let service = Service {
+            running: true,
+            restart: "always".to_owned(),
+            variables: texts(&["PATH=/bin", "WEAVE_PASSWORD=a=b", "EMPTY="]),
+            arguments: texts(&["--port", "6783", "--mtu=8916", "--no-dns"]),
+        };
+        assert_eq!(service.variable("WEAVE_PASSWORD"), Some("a=b"));
+        assert_eq!(service.variable("EMPTY"), None);
+        assert_eq!(service.argument("--port"), Some("6783"));
+        assert_eq!(service.argument("--mtu"), Some("8916"));
+        assert_eq!(service.argument("--no"), None);
+        assert_eq!(service.argument("--no-dns"), None);
     }
 }

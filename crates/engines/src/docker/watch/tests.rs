@@ -128,9 +128,9 @@ fn the_router_hears_what_a_health_check_says_when_that_changes() {
         for health in ["starting", "healthy", "unhealthy"] {
             docker.set_health(WEB, health);
             watch.reconcile(&api).await.unwrap();
-            let labels = std::mem::take(&mut router.books().labels);
+            let published = std::mem::take(&mut router.books().labels);
             let labels = [(HEALTH_LABEL.to_owned(), health.to_owned())].into();
-            assert_eq!(labels, [(endpoint.clone(), labels)].into());
+            assert_eq!(published, [(endpoint.clone(), labels)].into());
             watch.reconcile(&api).await.unwrap();
             assert_eq!(router.books().labels, BTreeMap::new());
         }
