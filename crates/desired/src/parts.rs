@@ -40,6 +40,8 @@ pub struct HostFilter {
     pub bridges: BTreeSet<String>,
     /// Whether containers have IPv6 addresses.
     pub has_ipv6: bool,
+    /// Whether pods depend on the packet filter seeing bridged frames, as they do for Kubernetes Services.
+    pub needs_bridge_netfilter: bool,
     /// Set while the host has addresses in the default network, or may carry a gateway.
     pub exposed: Option<Exposed>,
 }

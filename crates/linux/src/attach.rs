@@ -30,7 +30,6 @@ use tokio::sync::Mutex;
 use tracing::warn;
 use weft_wire::MacAddr;
 
-pub use other_links::OtherLink;
 pub(crate) use other_links::other_links;
 use weft_wire::frame::ETHERNET_HEADER;
 

@@ -103,7 +103,7 @@ impl Netlink {
             .await
     }
 
-    /// Assigns containers' host ends to bridges, by name. The upkeep task then moves them.
+    /// Assigns containers' host ends to bridges, by name. The driver then moves them.
     ///
     /// # Errors
     /// If the kernel does not list its links, or refuses.
@@ -324,6 +324,13 @@ impl Netlink {
         let request = self.handle().link().get().match_name(checked(name)?);
         let found = request.execute().try_next().await;
         found.to_unless(Errno::ENODEV, || format!("look for the link {name}"))
+    }
+
+    /// The link with this index, if there is one.
+    pub(crate) async fn link_at(&self, index: u32) -> Result<Option<LinkMessage>, NetlinkError> {
+        let request = self.handle().link().get().match_index(index);
+        let found = request.execute().try_next().await;
+        found.to_unless(Errno::ENODEV, || format!("look for the link {index}"))
     }
 
     /// Makes a [`change`] of an existing link.

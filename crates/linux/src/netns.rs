@@ -7,6 +7,7 @@
 
 use std::fs::File;
 use std::io;
+use std::marker::PhantomData;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -186,6 +187,38 @@ fn in_both<T>(ns: &NetNs, f: impl AsyncFnOnce(Netlink, Netlink) -> T) -> Result<
         let there = Netlink::new()?;
         Ok(f(here, there).await)
     })
+}
+
+/// A thread that visits one namespace after another.
+pub(crate) struct Tour {
+    /// The namespace in which it began, and a socket there.
+    pub(crate) home: NetNs,
+    pub(crate) host: Netlink,
+    /// Keeps it on its thread.
+    thread: PhantomData<*const ()>,
+}
+
+impl Tour {
+    /// Runs something on a thread of its own, with a runtime, and blocks until it is done.
+    pub(crate) fn run<T: Send>(f: impl AsyncFnOnce(&Self) -> T + Send) -> Result<T, EnterError> {
+        let toured = on_thread(|| {
+            let toured = crate::executor::block_on(async {
+                let tour = Self {
+                    home: NetNs::current().map_err(EnterError::Enter)?,
+                    host: Netlink::new()?,
+                    thread: PhantomData,
+                };
+                Ok(f(&tour).await)
+            });
+            toured.map_err(EnterError::Thread)?
+        });
+        toured.map_err(EnterError::Thread)?
+    }
+
+    /// Moves the thread into a namespace.
+    pub(crate) fn enter(&self, ns: &NetNs) -> Result<(), EnterError> {
+        ns.enter().map_err(EnterError::Enter)
+    }
 }
 
 nix::ioctl_none! {

@@ -6,53 +6,73 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
-
-use tokio::task::spawn_blocking;
+use std::path::{Path, PathBuf};
 
 use crate::links::{name_of, peer_namespace_of};
 use crate::netns::NetNs;
 use crate::process::pids;
 use crate::{Netlink, NetlinkError};
 
-/// The namespaces at the other ends of these links, as far as they are found, each with its links and where it is found.
+/// Where a namespace is found. It is not held open: its interfaces would outlive the container.
+#[derive(Debug, Clone)]
+pub(crate) struct Location {
+    pub(crate) path: PathBuf,
+    inode: u64,
+}
+
+impl Location {
+    /// The namespace, if it is still there.
+    pub(crate) fn open(&self) -> Option<NetNs> {
+        let ns = NetNs::open(&self.path).ok()?;
+        (ns.inode().ok()? == self.inode).then_some(ns)
+    }
+}
+
+/// The namespaces at the other ends of these links, as far as they are found, each with its links.
 pub(crate) async fn behind(
     netlink: &Netlink,
     ports: &BTreeSet<String>,
-) -> Result<Vec<(Vec<String>, NetNs, PathBuf)>, NetlinkError> {
-    let mut missing = BTreeMap::<_, Vec<String>>::new();
-    if ports.is_empty() {
-        return Ok(Vec::new());
-    }
+) -> Result<Vec<(Vec<String>, Location)>, NetlinkError> {
+    let mut by_id = BTreeMap::<_, Vec<String>>::new();
     for link in netlink.all_links().await? {
         let name = name_of(&link);
         if let Some(id) = peer_namespace_of(&link).filter(|_| ports.contains(name)) {
-            missing.entry(id).or_default().push(name.to_owned());
+            by_id.entry(id).or_default().push(name.to_owned());
         }
     }
-    let mut found = Vec::new();
-    for (ns, path) in spawn_blocking(all).await.unwrap_or_default() {
-        if missing.is_empty() {
-            break;
-        }
-        let id = netlink.namespace_id(&ns).await?;
-        if let Some(ports) = id.and_then(|id| missing.remove(&id)) {
-            found.push((ports, ns, path));
+    let ids = by_id.keys().copied().collect();
+    let found = locate(netlink, ids, &BTreeSet::new()).await?.into_iter();
+    let found = found.filter_map(|(id, location)| Some((by_id.remove(&id)?, location)));
+    Ok(found.collect())
+}
+
+/// The namespaces with these ids, as far as they are found. Paths in `taken` are tried last and the newest processes
+/// first, so a new container is found after a few questions, however many others there are.
+pub(crate) async fn locate(
+    netlink: &Netlink,
+    mut ids: BTreeSet<i32>,
+    taken: &BTreeSet<&Path>,
+) -> Result<BTreeMap<i32, Location>, NetlinkError> {
+    let named = NAMED.iter().flat_map(|folder| entries(folder));
+    let (late, early): (Vec<_>, Vec<_>) = named.partition(|path| taken.contains(path.as_path()));
+    // `/proc` is read only if the names are not enough.
+    let newest = std::iter::once_with(|| pids().collect::<Vec<_>>().into_iter().rev());
+    let of_process = newest.flatten().map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net")));
+    let mut paths = early.into_iter().chain(of_process).chain(late);
+    let (mut seen, mut found) = (BTreeSet::new(), BTreeMap::new());
+    while !ids.is_empty() {
+        let Some(path) = paths.next() else { break };
+        let inode = fs::metadata(&path).ok().map(|found| found.ino());
+        let Some(inode) = inode.filter(|inode| seen.insert(*inode)) else {
+            continue;
+        };
+        let location = Location { path, inode };
+        let Some(ns) = location.open() else { continue };
+        if let Some(id) = netlink.namespace_id(&ns).await?.filter(|id| ids.remove(id)) {
+            found.insert(id, location);
         }
     }
     Ok(found)
-}
-
-/// Every namespace that has a name or a process, each once.
-fn all() -> Vec<(NetNs, PathBuf)> {
-    let named = NAMED.iter().flat_map(|folder| entries(folder));
-    let of_process = pids().map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net")));
-    let mut seen = BTreeSet::new();
-    let is_new = |path: &PathBuf| fs::metadata(path).is_ok_and(|found| seen.insert(found.ino()));
-    let paths = named.chain(of_process).filter(is_new);
-    paths
-        .filter_map(|path| Some((NetNs::open(&path).ok()?, path)))
-        .collect()
 }
 
 fn entries(folder: &str) -> Vec<PathBuf> {

@@ -1,13 +1,14 @@
 //! Change notifications from the kernel.
 //!
-//! Only the fact of a change matters; the state is read afterwards. So one message is as good as many, and a socket
-//! overflow loses nothing.
+//! A notification only says where to look; the state is read afterwards. So after a socket overflow it is enough to
+//! look everywhere.
 #![expect(unsafe_code, reason = "waiting for a descriptor")]
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use futures_util::FutureExt;
+use nix::errno::Errno;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket,
 };
@@ -31,17 +32,24 @@ impl Notices {
 
     /// Discards pending notifications.
     pub(crate) fn drain(&self) {
-        let Some(socket) = &self.0 else { return };
+        self.read(|_| {});
+    }
+
+    /// Passes the beginning of each pending notification to `each`. Returns whether none was lost.
+    pub(crate) fn read(&self, mut each: impl FnMut(&[u8])) -> bool {
+        let Some(socket) = &self.0 else { return false };
         // Else the next wait would end at once.
         if let Some(Ok(mut ready)) = socket.readable().now_or_never() {
             ready.clear_ready();
         }
-        let mut bytes = [0; 4096];
+        let (mut bytes, mut is_complete) = ([0; 64], true);
         loop {
             match recv(socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
-                // ENOBUFS says that messages were lost, after which there may be more.
-                Ok(_) | Err(nix::errno::Errno::ENOBUFS | nix::errno::Errno::EINTR) => {}
-                Err(_) => return,
+                Ok(len) => each(bytes.get(..len).unwrap_or_default()),
+                // Messages were lost, after which there may be more.
+                Err(Errno::ENOBUFS) => is_complete = false,
+                Err(Errno::EINTR) => {}
+                Err(_) => return is_complete,
             }
         }
     }

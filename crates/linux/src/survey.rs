@@ -62,7 +62,8 @@ pub async fn survey(
         }
     }
     let ports = found.keys().cloned().collect();
-    for (ports, ns, _) in netns_lookup::behind(netlink, &ports).await? {
+    for (ports, location) in netns_lookup::behind(netlink, &ports).await? {
+        let Some(ns) = location.open() else { continue };
         for port in ports {
             if let Some((interface, far)) = found.get_mut(&port) {
                 if let Some((record, is_recorded)) = look_inside(&ns, *far).await {

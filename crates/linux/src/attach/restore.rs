@@ -38,13 +38,11 @@ pub(crate) struct Restored {
 }
 
 /// Checks an interface and restores what is missing. `None` if it does not exist, is not weft's, or is not configured
-/// yet.
+/// yet. Call this in the namespace of `there`.
 ///
 /// # Errors
-/// If the namespace cannot be entered, or the kernel refuses.
-pub(crate) async fn restore(ns: &NetNs, place: &Place) -> Result<Option<Restored>, AttachError> {
-    let place = place.clone();
-    with_netlink(ns, async move |host, there| {
+/// If the kernel refuses.
+pub(crate) async fn restore(host: &Netlink, there: &Netlink, place: &Place) -> Result<Option<Restored>, AttachError> {
         let _alone = ALONE.lock().await;
         let links = there.all_links().await?;
         let Some(link) = links.iter().find(|link| link.header.index == place.index) else {
@@ -53,24 +51,24 @@ pub(crate) async fn restore(ns: &NetNs, place: &Place) -> Result<Option<Restored
         // Addresses are removed from the record before the interface, so read the record last.
         let has = there.list_addresses(name_of(link)).await?;
         let link = &there.link(name_of(link)).await?;
-        let Some(mut record) = recorded(&there, link).await? else {
+        let Some(mut record) = recorded(there, link).await? else {
             return Ok(None);
         };
         if record.is_awaited {
-            if !is_configured(&there, link, &record, &has).await? {
+            if !is_configured(there, link, &record, &has).await? {
                 return Ok(None);
             }
             record.is_awaited = false;
-            record.write(&there, name_of(link)).await?;
+            record.write(there, name_of(link)).await?;
         }
         // A new --mtu also applies to existing interfaces, unless their MTU was changed since.
         let follows = mtu_of(link) == Some(record.mtu) && record.mtu != place.mtu;
         if follows {
             record.mtu = place.mtu;
-            record.write(&there, name_of(link)).await?;
+            record.write(there, name_of(link)).await?;
         }
         let look = Look {
-            there: &there,
+            there,
             link,
             ifname: name_of(link),
             record: &record,
@@ -79,7 +77,7 @@ pub(crate) async fn restore(ns: &NetNs, place: &Place) -> Result<Option<Restored
         missed.extend(look.addresses(&has).await?);
         missed.extend(look.routes().await?);
         if !missed.is_empty() {
-            fdb_keep(&host, record.mac, &place.port).await?;
+            fdb_keep(host, record.mac, &place.port).await?;
             // They learn it from its first frame otherwise.
             let _ = there.announce(look.ifname, record.mac).await;
         }
@@ -88,7 +86,7 @@ pub(crate) async fn restore(ns: &NetNs, place: &Place) -> Result<Option<Restored
             missed.push("hairpin mode of its bridge port".to_owned());
         }
         if let Some(bits) = record.rate {
-            for (netlink, end) in [(&host, place.port.as_str()), (&there, look.ifname)] {
+            for (netlink, end) in [(host, place.port.as_str()), (there, look.ifname)] {
                 if netlink.rate(end).await?.is_none() {
                     netlink.limit(end, bits).await?;
                     missed.push(format!("the limit of its rate at {end}"));
@@ -102,8 +100,6 @@ pub(crate) async fn restore(ns: &NetNs, place: &Place) -> Result<Option<Restored
             missed,
             record,
         }))
-    })
-    .await?
 }
 
 /// The record at a link of a namespace and true, or else what the link has and false. The record comes first, as a

@@ -1,25 +1,27 @@
 //! Finds differences between the host's links and their desired state. Changes nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
 use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
 use weft_wire::MacAddr;
 
-use super::{DesiredState, NetworkLinks};
+use super::{Switch, Switches};
+use crate::reconcile::KernelConfig;
 use crate::bridge::{is_as, is_container_port, is_router_port};
-use crate::bridge_link::ends;
+use crate::bridge_link::{ends, listed};
 use crate::links::{group_at, group_of, is_kind, mac_of, master_of, name_of};
 use crate::ownership::is_marked;
 
-/// What is on the host.
-pub(super) struct HostLinks {
-    pub(super) links: Vec<LinkMessage>,
+/// What is on the host, beside what should be.
+pub(super) struct Comparison<'a> {
+    pub(super) config: &'a KernelConfig,
+    pub(super) switches: &'a Switches,
+    /// By name.
+    pub(super) links: BTreeMap<&'a str, &'a LinkMessage>,
     /// With the numbers of their links.
     pub(super) addresses: Vec<(u32, (IpAddr, u8))>,
-    /// The bridges that somebody had joined to ours.
-    pub(super) joined: BTreeSet<String>,
 }
 
 /// The names of links of ours by their numbers, as they were when all was well, with their MACs: the number of a link that
@@ -40,11 +42,11 @@ pub(super) enum Fault {
     /// The VXLAN is no port of its bridge.
     Vxlan { device: String, bridge: String },
     /// A container's end does not say yet where it belongs.
-    Unmarked { end: String, bridge: String },
+    Unmarked { end: String, index: u32, bridge: String },
     /// A container's end is not plugged in, or down.
     End { end: String, bridge: String },
     /// Another bridge is not joined to ours any more.
-    Joint { bridge: String, other: String },
+    BridgeLink { bridge: String, other: String },
     /// The host does not have this address, with this prefix length, on this bridge.
     Address(String, IpAddr, u8),
 }
@@ -69,7 +71,7 @@ impl fmt::Display for Fault {
             Self::Vxlan { device, bridge } => {
                 write!(f, "the link {device} is not a port of {bridge}")
             }
-            Self::Unmarked { end, bridge } => {
+            Self::Unmarked { end, bridge, .. } => {
                 write!(f, "the link {end} does not say that it belongs to {bridge}")
             }
             Self::End { end, bridge } => {
@@ -78,7 +80,7 @@ impl fmt::Display for Fault {
                     "a container's link {end} is down, changed or not a port of {bridge}"
                 )
             }
-            Self::Joint { bridge, other } => {
+            Self::BridgeLink { bridge, other } => {
                 write!(f, "the bridge {other} is not joined to {bridge}")
             }
             Self::Address(bridge, addr, prefix) => {
@@ -88,37 +90,31 @@ impl fmt::Display for Fault {
     }
 }
 
-impl HostLinks {
+impl Comparison<'_> {
     fn link(&self, name: &str) -> Option<&LinkMessage> {
-        self.links.iter().find(|link| name_of(link) == name)
+        self.links.get(name).copied()
     }
 
     /// Everything that differs from what is desired.
-    pub(super) fn faults(&self, desired: &DesiredState, names: &Names) -> Vec<Fault> {
+    pub(super) fn faults(&self, names: &Names) -> Vec<Fault> {
         let mut faults = self.renamed(names);
-        for switch in desired.switches.values() {
+        for switch in self.switches.values() {
             self.compare(switch, &mut faults);
         }
-        if let Some((device, bridge)) = &desired.vxlan {
+        let (device, bridge) = (&self.config.vxlan, &self.config.links.bridge);
+        let at = self.link(bridge).map(|link| link.header.index);
+        let strays = |link| is_kind(link, &InfoKind::Vxlan) && is_marked(link) && master_of(link) != at;
+        if at.is_some() && self.link(device).is_some_and(strays) {
             let (device, bridge) = (device.clone(), bridge.clone());
-            let at = self.link(&bridge).map(|link| link.header.index);
-            let is_ours = |link| is_kind(link, &InfoKind::Vxlan) && is_marked(link);
-            let strays = |link| is_ours(link) && master_of(link) != at;
-            if at.is_some() && self.link(&device).is_some_and(strays) {
-                faults.push(Fault::Vxlan { device, bridge });
+            faults.push(Fault::Vxlan { device, bridge });
+        }
+        for other in listed(&self.config.bridge_links) {
+            if self.is_apart(bridge, &other) {
+                let bridge = bridge.clone();
+                faults.push(Fault::BridgeLink { bridge, other });
             }
         }
-        if let Some((bridge, _)) = &desired.joints {
-            let apart = self
-                .joined
-                .iter()
-                .filter(|other| self.is_apart(bridge, other));
-            faults.extend(apart.map(|other| Fault::Joint {
-                bridge: bridge.clone(),
-                other: other.clone(),
-            }));
-        }
-        self.ends(desired, names, &mut faults);
+        self.ends(names, &mut faults);
         faults.sort_unstable();
         faults
     }
@@ -139,7 +135,7 @@ impl HostLinks {
     /// Links of ours under other names, unless something else has theirs.
     fn renamed(&self, names: &Names) -> Vec<Fault> {
         let mut found = Vec::new();
-        for link in &self.links {
+        for link in self.links.values() {
             let Some((to, mac)) = names.get(&link.header.index) else {
                 continue;
             };
@@ -152,7 +148,7 @@ impl HostLinks {
         found
     }
 
-    fn compare(&self, switch: &NetworkLinks, faults: &mut Vec<Fault>) {
+    fn compare(&self, switch: &Switch, faults: &mut Vec<Fault>) {
         let (bridge, tap) = (switch.bridge.name.clone(), switch.tap.clone());
         let found = self.link(&bridge);
         if !found.is_some_and(|link| is_as(link, &switch.bridge)) {
@@ -168,7 +164,7 @@ impl HostLinks {
                 faults.push(Fault::Tap { tap, bridge });
             }
         }
-        for (addr, prefix) in &switch.addresses {
+        for (addr, prefix) in &switch.addresses() {
             let has = |(at, cidr): &(u32, _)| Some(*at) == index && *cidr == (*addr, *prefix);
             if !self.addresses.iter().any(has) {
                 faults.push(Fault::Address(bridge.clone(), *addr, *prefix));
@@ -178,14 +174,14 @@ impl HostLinks {
 
     /// Containers' ends say by their group which bridge they belong to. One that does not say is where it is
     /// found; one that was not there at the last look may still be in the making.
-    fn ends(&self, desired: &DesiredState, names: &Names, faults: &mut Vec<Fault>) {
-        let bridges = desired.switches.values().map(|switch| {
+    fn ends(&self, names: &Names, faults: &mut Vec<Fault>) {
+        let bridges = self.switches.values().map(|switch| {
             let (name, mtu) = (&switch.bridge.name, switch.bridge.mtu);
             let index = self.link(name).map(|link| link.header.index);
             (name, group_of(name), index, mtu)
         });
         let bridges: Vec<(&String, u32, Option<u32>, u32)> = bridges.collect();
-        for link in self.links.iter().filter(|link| desired.is_end(link)) {
+        for link in self.links.values().filter(|link| self.config.is_port(link)) {
             let (end, master) = (name_of(link).to_owned(), master_of(link));
             let of_group = bridges.iter().find(|(_, g, ..)| *g == group_at(link));
             let is_there = |index: &Option<u32>| index.is_some() && *index == master;
@@ -199,8 +195,8 @@ impl HostLinks {
                     }
                 }
                 (None, Some((bridge, ..))) => {
-                    let bridge = (*bridge).clone();
-                    faults.push(Fault::Unmarked { end, bridge });
+                    let (index, bridge) = (link.header.index, (*bridge).clone());
+                    faults.push(Fault::Unmarked { end, index, bridge });
                 }
                 (None, None) => {}
             }
@@ -209,23 +205,22 @@ impl HostLinks {
 
     /// The names of our links by number. What has another name is remembered by the one it had, and a bridge that
     /// is gone until there is one again.
-    pub(super) fn names(&self, desired: &DesiredState, before: &Names) -> Names {
-        let ours = |link: &&LinkMessage| {
+    pub(super) fn names(&self, before: &Names) -> Names {
+        let ours = |link: &&&LinkMessage| {
             let name = name_of(link);
             let of_switch =
-                |switch: &NetworkLinks| switch.bridge.name == name || switch.tap == name;
-            let is_vxlan = desired.vxlan.iter().any(|(device, _)| device == name);
-            is_vxlan || desired.is_end(link) || desired.switches.values().any(of_switch)
+                |switch: &Switch| switch.bridge.name == name || switch.tap == name;
+            name == self.config.vxlan || self.config.is_port(link) || self.switches.values().any(of_switch)
         };
-        let known = self.links.iter().filter_map(|link| {
+        let known = self.links.values().filter_map(|link| {
             let index = link.header.index;
             Some((index, before.get(&index)?.clone()))
         });
         let gone = before.iter().filter(|(_, (name, _))| {
-            desired.switches.contains_key(name) && self.link(name).is_none()
+            self.switches.values().any(|switch| switch.bridge.name == *name) && self.link(name).is_none()
         });
         let known = known.chain(gone.map(|(index, name)| (*index, name.clone())));
-        let now = self.links.iter().filter(ours);
+        let now = self.links.values().filter(ours);
         let now = now.map(|link| (link.header.index, (name_of(link).to_owned(), mac_of(link))));
         known.chain(now).collect()
     }

@@ -102,54 +102,6 @@ fn an_address_of_the_host_itself_is_left_alone() {
 }
 
 #[test]
-fn a_containers_own_routes_stay_and_count_for_its_own_addresses() {
-    testing::in_namespace(async |netlink, ns| {
-        let ip = |words: &str| {
-            let done = std::process::Command::new("ip")
-                .args(words.split(' '))
-                .output();
-            let done = done.unwrap();
-            assert!(done.status.success(), "{words}: {done:?}");
-            String::from_utf8(done.stdout).unwrap()
-        };
-        for (link, addr) in [("ethwe", "10.32.0.5/12"), ("eth0", "172.17.0.2/16")] {
-            netlink.add_bridge(link).await.unwrap();
-            netlink.set_up(link).await.unwrap();
-            ip(&format!("addr add {addr} dev {link}"));
-        }
-        ip("route add default via 172.17.0.1");
-        let before = (ip("rule"), ip("route"));
-        let via = "10.32.0.9".parse().unwrap();
-        let to = |first: &str, prefix| ((first.parse().unwrap(), prefix), via);
-        let out = to("0.0.0.0", 0);
-        for routes in [&[to("10.9.0.0", 16)][..], &[out], &[out]] {
-            routes::set(&ns, routes).await.unwrap();
-        }
-        for (query, leads) in [
-            ("192.0.2.1", "via 10.32.0.9 dev ethwe"),
-            ("192.0.2.1 from 172.17.0.2", "via 172.17.0.1 dev eth0"),
-            ("172.17.0.9", "dev eth0"),
-            ("10.33.0.1", "dev ethwe"),
-        ] {
-            let found = ip(&format!("route get {query}"));
-            assert!(found.contains(leads), "{query}: {found}");
-        }
-        routes::set(&ns, &[to("10.9.0.0", 16)]).await.unwrap();
-        assert!(ip("route get 192.0.2.1").contains("via 172.17.0.1"));
-        assert!(ip("route get 10.9.0.1").contains("via 10.32.0.9"));
-        routes::set(&ns, &[]).await.unwrap();
-        assert_eq!((ip("rule"), ip("route")), before);
-        assert!(!ip("route show table all").contains("10.32.0.9"));
-        let elsewhere = (
-            ("0.0.0.0".parse().unwrap(), 0),
-            "10.99.0.1".parse().unwrap(),
-        );
-        let error = routes::set(&ns, &[elsewhere]).await.unwrap_err();
-        assert!(error.to_string().contains("no address in the subnet"));
-    });
-}
-
-#[test]
 fn neighbours_believe_an_announcement() {
     testing::in_namespace(async |netlink, _| {
         netlink.add_veth("a", "b").await.unwrap();

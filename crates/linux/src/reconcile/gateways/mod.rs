@@ -4,12 +4,11 @@
 //!   containers ── weft bridge: inner address ── this host ── uplink: outer address ── the world
 //! ```
 //!
-//! One task checks the uplink every second and assigns the addresses of the gateways that this host carries.
+//! This part checks the uplink every second and assigns the addresses of the gateways that this host carries.
 //!
 //! Invariant: these addresses expire after [`LIFETIME`], and each check renews them. A host whose router died thus
 //! releases them by itself, leaving the host that takes over as their only holder.
 
-pub mod routes;
 mod uplink;
 
 use std::collections::btree_map::Entry;
@@ -18,144 +17,92 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 use tracing::{debug, warn};
+use weft_desired::{GatewayInstance, GatewayStatus, Report, Versioned};
 use weft_wire::resolution::announcement;
 
+use super::driver::{Outcome, Pace, Reconcile, Reports};
 use crate::bridge::allow_ipv6;
 use crate::forward::ipv4;
-use crate::link_local;
 use crate::packet::PacketSender;
-use crate::watch_channel::send_if_new;
-use crate::{Netlink, NetlinkError};
+use crate::{Netlink, NetlinkError, link_local};
 use uplink::HostRoutes;
-
-pub use uplink::UplinkSpec;
-
-/// A gateway that this host may carry.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Instance {
-    /// Where it leads, and by which address.
-    pub way: UplinkSpec,
-    /// Its address in the network, and the prefix of its subnet.
-    pub inner: (IpAddr, u8),
-    /// Whether this host carries it.
-    pub is_active: bool,
-    /// Whether to announce the addresses to neighbours, because another host has or had them.
-    pub announces: bool,
-}
-
-/// A gateway's status on this host.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InstanceStatus {
-    /// Why this host cannot carry it, if so.
-    pub trouble: Option<String>,
-    /// Whether the host has its inner address.
-    pub has: bool,
-}
-
-type Instances = BTreeMap<String, Instance>;
-
-/// Keeps the addresses of this host's gateways up to date until it is dropped.
-#[derive(Debug)]
-pub struct Reconciler {
-    instances: watch::Sender<Instances>,
-    found: watch::Receiver<BTreeMap<String, InstanceStatus>>,
-    _task: JoinSet<()>,
-}
-
-impl Reconciler {
-    /// Starts maintaining gateways for the containers on this bridge. Call this on a tokio runtime.
-    pub fn start(netlink: Netlink, bridge: &str) -> Self {
-        let (instances, desired) = watch::channel(Instances::new());
-        let (told, found) = watch::channel(BTreeMap::new());
-        let worker = Worker {
-            netlink,
-            bridge: bridge.to_owned(),
-            sender: None,
-            temporary: BTreeSet::new(),
-            failed: BTreeMap::new(),
-        };
-        Self {
-            instances,
-            found,
-            _task: JoinSet::from_iter([worker.keep(desired, told)]),
-        }
-    }
-
-    /// Sets the gateways of this host, by name.
-    pub fn set(&self, instances: Instances) {
-        send_if_new(&self.instances, instances);
-    }
-
-    /// A gateway's status at the last check; `None` before the first.
-    pub fn found(&self, name: &str) -> Option<InstanceStatus> {
-        self.found.borrow().get(name).cloned()
-    }
-}
 
 /// An address that a link has for a while.
 type TemporaryAddress = (String, IpAddr, u8);
 
-/// The background task.
-struct Worker {
+/// The part for gateways' addresses.
+pub(super) struct Gateways {
     netlink: Netlink,
+    reports: Reports,
     bridge: String,
     /// Kept open, since closing one takes long.
     sender: Option<PacketSender>,
     temporary: BTreeSet<TemporaryAddress>,
     /// What could not be opened and why, and until when it is left to other hosts.
     failed: BTreeMap<String, (Instant, String)>,
+    /// The statuses that were reported last, and for which version.
+    reported: (u64, BTreeMap<String, GatewayStatus>),
 }
 
-impl Worker {
-    async fn keep(
-        mut self,
-        mut desired: watch::Receiver<Instances>,
-        told: watch::Sender<BTreeMap<String, InstanceStatus>>,
-    ) {
-        loop {
-            let instances = desired.borrow_and_update().clone();
-            if instances.is_empty() && self.temporary.is_empty() {
-                told.send_replace(BTreeMap::new());
-                if desired.changed().await.is_err() {
-                    return;
-                }
-                continue;
-            }
-            match self.look(&instances).await {
-                Ok(found) => drop(told.send_replace(found)),
-                Err(error) => {
-                    warn!(%error, "gateways cannot be maintained");
-                    sleep(RENEW_INTERVAL).await;
-                }
-            }
-            if let Ok(Err(_)) = timeout(RENEW_INTERVAL, desired.changed()).await {
-                return;
-            }
+impl Reconcile for Gateways {
+    type Spec = Vec<GatewayInstance>;
+    const PACE: Pace = Pace::every(RENEW_INTERVAL);
+
+    async fn reconcile(&mut self, instances: &Versioned<Self::Spec>) -> Outcome {
+        let statuses = match self.renew(instances).await {
+            Ok(statuses) => (instances.version(), statuses),
+            Err(error) => return Outcome::of([error]),
+        };
+        if self.reported != statuses {
+            self.reports.send(Report::Gateways(statuses.1.clone())).await;
+            self.reported = statuses;
+        }
+        Outcome {
+            next: instances.is_empty().then(|| Instant::now() + IDLE_INTERVAL),
+            ..Outcome::default()
         }
     }
 
-    async fn look(
+    fn describe(&self, why: &str) -> String {
+        format!("gateways cannot be maintained: {why}")
+    }
+}
+
+impl Gateways {
+    /// For the containers on this bridge.
+    pub(super) fn new(netlink: Netlink, reports: Reports, bridge: String) -> Self {
+        Self {
+            netlink,
+            reports,
+            bridge,
+            sender: None,
+            temporary: BTreeSet::new(),
+            failed: BTreeMap::new(),
+            reported: Default::default(),
+        }
+    }
+
+    /// Checks the uplinks, renews the addresses of active gateways and removes all others.
+    async fn renew(
         &mut self,
-        instances: &Instances,
-    ) -> Result<BTreeMap<String, InstanceStatus>, NetlinkError> {
+        instances: &[GatewayInstance],
+    ) -> Result<BTreeMap<String, GatewayStatus>, NetlinkError> {
         let mut found = BTreeMap::new();
         let mut temporary = BTreeSet::new();
         let mut families = BTreeMap::new();
-        for (name, instance) in instances {
-            let is_ipv4 = instance.inner.0.is_ipv4();
+        for instance in instances {
+            let (name, inner) = (&instance.gateway.spec().name, instance.gateway.inner().addr());
+            let is_ipv4 = inner.is_ipv4();
             let seen = match families.entry(is_ipv4) {
                 Entry::Occupied(seen) => seen.into_mut(),
                 Entry::Vacant(unseen) => {
-                    unseen.insert(HostRoutes::look(&self.netlink, &self.bridge, is_ipv4).await?)
+                    unseen.insert(HostRoutes::read(&self.netlink, &self.bridge, is_ipv4).await?)
                 }
             };
-            let has = seen.has_temporary(instance.inner.0);
-            let uplink = seen.uplink(&instance.way, instance.inner.0);
-            let done = match uplink {
+            let has_address = seen.has_temporary(inner);
+            let done = match seen.uplink(&instance.gateway) {
                 Ok(uplink) if instance.is_active => {
                     let opened = self.open(instance, &uplink, &mut temporary).await;
                     if let Err(why) = &opened {
@@ -171,7 +118,7 @@ impl Worker {
                 Err(why) => Err(why),
             };
             let trouble = done.err();
-            found.insert(name.clone(), InstanceStatus { trouble, has });
+            found.insert(name.clone(), GatewayStatus { trouble, has_address });
         }
         for gone in self.temporary.difference(&temporary) {
             let (link, addr, prefix) = gone;
@@ -186,25 +133,27 @@ impl Worker {
                 debug!(%error, "the bridge's link-local address is left to the next repair");
             }
         }
-        self.failed.retain(|name, _| instances.contains_key(name));
+        self.failed.retain(|name, _| found.contains_key(name));
         Ok(found)
     }
 
     /// Adds or renews both addresses on the host.
     async fn open(
         &mut self,
-        instance: &Instance,
+        instance: &GatewayInstance,
         uplink: &str,
         temporary: &mut BTreeSet<TemporaryAddress>,
     ) -> Result<(), String> {
-        match instance.inner.0.is_ipv4() {
-            true => ipv4::switch_on().map_err(|error| {
+        let inner = instance.gateway.inner();
+        if inner.addr().is_ipv4() {
+            ipv4::switch_on().map_err(|error| {
                 format!("this host does not forward packets, and cannot be told to ({error}): run `sysctl -w net.ipv4.ip_forward=1`")
-            })?,
-            false => allow_ipv6(&self.bridge),
+            })?;
+        } else {
+            allow_ipv6(&self.bridge);
         }
-        let inner = (self.bridge.clone(), instance.inner.0, instance.inner.1);
-        let outer = instance.way.address.map(|addr| {
+        let inner = (self.bridge.clone(), inner.addr(), inner.prefix());
+        let outer = instance.gateway.spec().address.map(|addr| {
             let whole = if addr.is_ipv4() { 32 } else { 128 };
             (uplink.to_owned(), addr, whole)
         });
@@ -243,12 +192,14 @@ impl Worker {
 
 /// How often addresses are renewed and uplinks checked.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval of a host without gateways, which has nothing to check.
+const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long a gateway that could not be opened is left to other hosts: each attempt breaks the connections of one that
 /// works.
 const OPEN_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The lifetime of an address that is not renewed: longer than a router restart, but shorter than an acceptable wait
 /// for failover.
-pub const LIFETIME: Duration = Duration::from_secs(8);
+const LIFETIME: Duration = Duration::from_secs(8);
 
 #[cfg(test)]
 mod tests;

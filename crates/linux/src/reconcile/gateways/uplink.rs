@@ -6,21 +6,12 @@ use std::net::IpAddr;
 use rtnetlink::packet_route::link::{LinkFlags, LinkMessage};
 use rtnetlink::packet_route::route::{RouteHeader, RouteType};
 
+use weft_desired::gateway::Gateway;
+
 use super::LIFETIME;
 use crate::addresses::{HostAddress, destination_of, is_in, link_of};
 use crate::links::name_of;
 use crate::{Netlink, NetlinkError};
-
-/// Where a gateway leads, and how.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UplinkSpec {
-    /// The subnets that it leads to.
-    pub to: Vec<(IpAddr, u8)>,
-    /// The address that connections leave by; none = the host's own.
-    pub address: Option<IpAddr>,
-    /// The link that gets the address; none = the one that is in its subnet.
-    pub interface: Option<String>,
-}
 
 /// What there is on the host, of one address family.
 #[derive(Debug)]
@@ -33,7 +24,7 @@ pub(super) struct HostRoutes {
 }
 
 impl HostRoutes {
-    pub(super) async fn look(
+    pub(super) async fn read(
         netlink: &Netlink,
         bridge: &str,
         is_ipv4: bool,
@@ -52,10 +43,11 @@ impl HostRoutes {
         all.any(|has| has.addr == addr && is_temporary(has))
     }
 
-    /// The name of the link by which a gateway leaves that has this address in the network, or why there is none, with what
+    /// The name of the link by which a gateway leaves, or why there is none, with what
     /// to do. A route with several next hops leads through none in particular.
-    pub(super) fn uplink(&self, way: &UplinkSpec, inner: IpAddr) -> Result<String, String> {
-        for addr in way.address.into_iter().chain([inner]) {
+    pub(super) fn uplink(&self, gateway: &Gateway) -> Result<String, String> {
+        let (spec, inner) = (gateway.spec(), gateway.inner().addr());
+        for addr in spec.address.into_iter().chain([inner]) {
             if self
                 .addresses
                 .iter()
@@ -72,10 +64,10 @@ impl HostRoutes {
             );
         }
         let mut through = None;
-        for to in &way.to {
-            through = Some(self.route(*to)?);
+        for to in &spec.to {
+            through = Some(self.route((to.addr(), to.prefix()))?);
         }
-        let link = match (&way.interface, way.address) {
+        let link = match (&spec.interface, spec.address) {
             (Some(name), _) => Some(self.named(name)?),
             (None, Some(addr)) => Some(self.link_in_subnet(addr)?),
             (None, None) => through.flatten().and_then(|index| self.link(index)),
@@ -84,16 +76,12 @@ impl HostRoutes {
             return Ok(String::new());
         };
         let name = name_of(link).to_owned();
-        match link
-            .header
-            .flags
-            .contains(LinkFlags::Up | LinkFlags::Running)
-        {
-            true => Ok(name),
-            false => Err(format!(
+        if !link.header.flags.contains(LinkFlags::Up | LinkFlags::Running) {
+            return Err(format!(
                 "{name} is down: check its cable, or run `ip link set {name} up`"
-            )),
+            ));
         }
+        Ok(name)
     }
 
     /// The number of the link that leads to a subnet, or to a part of it.
@@ -110,7 +98,7 @@ impl HostRoutes {
             out && common.is_some_and(|common| is_in(to.0, (*first, common)))
         };
         // The most specific one is the one that is taken.
-        let found = { self.routes.iter().filter(leads) }.max_by_key(|((_, prefix), _)| *prefix);
+        let found = self.routes.iter().filter(leads).max_by_key(|((_, prefix), _)| *prefix);
         found.map(|(_, through)| *through).ok_or_else(|| match to {
             (_, 0) => "this host has no default route: add one with `ip route add default via ROUTER`".to_owned(),
             (first, prefix) => format!(

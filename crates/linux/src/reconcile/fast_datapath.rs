@@ -1,0 +1,262 @@
+//! The VXLAN device, and the table that restricts its port to admitted hosts.
+//!
+//! The device exists only while a host is admitted. One that an earlier run left is adopted unchanged, since it may be
+//! carrying frames right now, and the hosts that it admitted stay admitted for a while.
+//!
+//! Invariant: the device comes up only behind its guard, and the guard goes only after the device.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::libc::RTMGRP_LINK;
+use nix::sys::socket::SockProtocol;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tracing::{debug, info, warn};
+use weft_desired::tables::vxlan_guard::{self, Check, Variant};
+use weft_desired::{self as desired, Report, Versioned};
+use weft_wire::Network;
+use weft_wire::fast_datapath::PROBE_ETHERTYPE;
+
+use super::driver::{Outcome, Pace, Reconcile, Reports};
+use super::{KernelConfig, publish};
+use crate::nftables::{self, Synced, TableWriter};
+use crate::notices::Notices;
+use crate::packet::PacketReceiver;
+use crate::vxlan::{self, VxlanConfig};
+use crate::{Netlink, ownership};
+
+/// The device, while it is up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Device {
+    pub(super) index: u32,
+    /// When it was set up last, which may have cost it its entries.
+    pub(super) opened: Instant,
+    pub(super) admitted: BTreeSet<Ipv4Addr>,
+}
+
+/// The part for the fast datapath.
+pub(super) struct FastDatapath {
+    netlink: Netlink,
+    reports: Reports,
+    config: VxlanConfig,
+    bridge: String,
+    published: watch::Sender<Versioned<Option<Device>>>,
+    device: Option<Device>,
+    /// Receives probes until the bridge goes down.
+    listener: JoinSet<()>,
+    links: Notices,
+    guard: TableWriter,
+    /// The best guard that this kernel supports; `None` until tried.
+    variant: Option<Variant>,
+    /// Whether the device or its guard may exist.
+    is_in_use: bool,
+    /// The hosts that an earlier run admitted, and until when they stay admitted.
+    inherited: Option<(BTreeSet<Ipv4Addr>, Instant)>,
+    /// Why it could not be opened, and until when that is not tried again.
+    failure: Option<(String, Instant)>,
+}
+
+impl Reconcile for FastDatapath {
+    type Spec = desired::FastDatapath;
+    const PACE: Pace = Pace {
+        rest: Duration::from_millis(100)..=Duration::from_millis(100),
+        ..Pace::every(Duration::from_secs(60))
+    };
+
+    async fn reconcile(&mut self, spec: &Versioned<Self::Spec>) -> Outcome {
+        self.links.drain();
+        if self.published.borrow().version() == 0 {
+            if let Err(why) = self.adopt(spec.is_enabled).await {
+                info!("the VXLAN of an earlier run is removed: {why}");
+                self.close().await;
+            }
+        }
+        let now = Instant::now();
+        self.inherited.take_if(|(_, until)| *until <= now);
+        self.failure.take_if(|(_, until)| *until <= now);
+        let mut admitted = spec.admitted.clone();
+        admitted.extend(self.inherited.iter().flat_map(|(hosts, _)| hosts));
+        if !spec.is_enabled || admitted.is_empty() || self.failure.is_some() {
+            self.close().await;
+        } else if let Err(why) = self.open(admitted).await {
+            // A bridge that somebody removed is there again in a moment.
+            let bridge = self.netlink.link_index(&self.bridge).await;
+            let pause = bridge.map_or(BRIDGE_PAUSE, |_| FAILURE_PAUSE);
+            self.failure = Some((why.to_string(), Instant::now() + pause));
+            self.close().await;
+        }
+        publish(&self.published, self.device.clone());
+        let inherited = self.inherited.as_ref().map(|(_, until)| *until);
+        Outcome {
+            next: self.failure.as_ref().map(|(_, until)| *until).or(inherited),
+            ..Outcome::of(self.failure.as_ref().map(|(why, _)| why))
+        }
+    }
+
+    async fn disturbed(&mut self) {
+        tokio::select! {
+            () = self.guard.disturbed(), if self.is_in_use => {}
+            () = self.links.next(), if self.is_in_use => {}
+            Some(_) = self.listener.join_next() => {}
+            else => std::future::pending().await,
+        }
+    }
+
+    fn describe(&self, why: &str) -> String {
+        format!("no fast datapath: {why}")
+    }
+}
+
+impl FastDatapath {
+    pub(super) fn new(
+        config: &KernelConfig,
+        netlink: Netlink,
+        reports: Reports,
+        published: watch::Sender<Versioned<Option<Device>>>,
+    ) -> Self {
+        Self {
+            netlink,
+            reports,
+            config: VxlanConfig {
+                name: config.vxlan.clone(),
+                network: Network::DEFAULT,
+                port: config.vxlan_port,
+            },
+            bridge: config.links.bridge.clone(),
+            published,
+            device: None,
+            listener: JoinSet::new(),
+            links: Notices::listen(SockProtocol::NetlinkRoute, RTMGRP_LINK as u32).unwrap_or_default(),
+            guard: TableWriter::watching(vxlan_guard::TABLE),
+            variant: None,
+            is_in_use: false,
+            inherited: None,
+            failure: None,
+        }
+    }
+
+    /// Takes over what an earlier run left. An error says why it cannot stay.
+    async fn adopt(&mut self, is_enabled: bool) -> Result<(), Box<dyn Error>> {
+        let name = &self.config.name;
+        self.is_in_use = matches!(ownership::is_ours(&self.netlink, name).await, Ok(Some(true)));
+        if !self.is_in_use {
+            return Ok(());
+        }
+        if !is_enabled {
+            return Err("the fast datapath is switched off".into());
+        }
+        if !vxlan::is_there(&self.netlink, &self.config).await? {
+            return Err(format!("{name} differs from the requested configuration").into());
+        }
+        let elements = nftables::elements(vxlan_guard::TABLE, vxlan_guard::ADMITTED);
+        let mut hosts = vxlan_guard::admitted(&elements.unwrap_or_default());
+        if hosts.is_empty() {
+            // The guard was removed. Infer the hosts that it admitted from where frames were sent.
+            let entries = vxlan::entries(&self.netlink, name).await?;
+            hosts = entries.into_iter().map(|(_, host)| host).collect();
+        }
+        self.inherited = Some((hosts, Instant::now() + INHERITED_LIFETIME));
+        Ok(())
+    }
+
+    /// Puts the guard in place, and then the device.
+    async fn open(&mut self, admitted: BTreeSet<Ipv4Addr>) -> Result<(), Box<dyn Error>> {
+        self.is_in_use = true;
+        let guarded = self.write_guard(&admitted);
+        guarded.map_err(|error| format!("the VXLAN port cannot be closed to non-members: {error}"))?;
+        let index = vxlan::index_if_up(&self.netlink, &self.config.name).await?;
+        let is_intact = |device: &&mut Device| Some(device.index) == index && !self.listener.is_empty();
+        if let Some(device) = self.device.as_mut().filter(is_intact) {
+            device.admitted = admitted;
+            return Ok(());
+        }
+        let index = vxlan::ensure_vxlan(&self.netlink, &self.config, &self.bridge).await?;
+        let bridge = self.netlink.link_index(&self.bridge).await?;
+        let receiver = PacketReceiver::open(bridge, PROBE_ETHERTYPE);
+        let receiver = receiver.map_err(|error| format!("cannot listen on the bridge: {error}"))?;
+        self.listener = JoinSet::from_iter([listen(receiver, self.reports.clone())]);
+        self.device = Some(Device {
+            index,
+            opened: Instant::now(),
+            admitted,
+        });
+        Ok(())
+    }
+
+    fn write_guard(&mut self, admitted: &BTreeSet<Ipv4Addr>) -> Result<(), nftables::Error> {
+        let mut result = Ok(());
+        for variant in Variant::all().filter(|variant| self.variant.is_none_or(|known| known == *variant)).collect::<Vec<_>>() {
+            let table = Arc::new(vxlan_guard::table(self.config.port, admitted, variant));
+            match self.guard.sync(Some(&table)) {
+                Ok(synced) => {
+                    if synced == Synced::Repaired {
+                        warn!("the firewall rules of the VXLAN port were removed: they are restored");
+                    }
+                    if self.variant.replace(variant).is_none() && variant.check == Check::Address {
+                        info!(
+                            "this kernel has no `fib` in nftables: senders to the VXLAN port are identified by their address only"
+                        );
+                    }
+                    return Ok(());
+                }
+                Err(error) if error.is_unsupported() => result = Err(error),
+                Err(error) => return Err(error),
+            }
+        }
+        result
+    }
+
+    /// Removes the device, and then its guard.
+    pub(super) async fn close(&mut self) {
+        (self.device, self.inherited, self.listener) = (None, None, JoinSet::new());
+        if !self.is_in_use {
+            return;
+        }
+        if let Err(error) = vxlan::remove(&self.netlink, &self.config.name).await {
+            // Nobody is admitted, then.
+            let _ = self.write_guard(&BTreeSet::new());
+            return debug!(%error, "the VXLAN is not removed");
+        }
+        match self.guard.sync(None) {
+            Ok(_) => self.is_in_use = false,
+            Err(error) => debug!(%error, "the guard of the VXLAN port is not removed"),
+        }
+    }
+}
+
+/// Reports likely probes. They are dropped while the peer is behind; more will follow.
+async fn listen(receiver: PacketReceiver, reports: Reports) {
+    let mut buf = vec![0; MAX_PROBE];
+    loop {
+        for _ in 0..PROBE_BATCH {
+            match receiver.next(&mut buf).await {
+                Ok(len) => {
+                    let frame = buf.get(..len).unwrap_or_default().to_vec();
+                    let _ = reports.0.try_send(Report::VxlanProbe(frame));
+                }
+                Err(error) => {
+                    debug!(%error, "no probes can be received");
+                    return sleep(BRIDGE_PAUSE).await;
+                }
+            }
+        }
+        sleep(BATCH_PAUSE).await;
+    }
+}
+
+/// How long an earlier run's hosts and MACs stay: as long as peers keep sending to it.
+pub(super) const INHERITED_LIFETIME: Duration = Duration::from_secs(60);
+/// How long the fast datapath is unavailable after a failure.
+const FAILURE_PAUSE: Duration = Duration::from_secs(60);
+/// How long it takes to repair a bridge that is missing or down.
+const BRIDGE_PAUSE: Duration = Duration::from_secs(1);
+/// Probes read in a row, and the pause after them: containers can send frames that look like some.
+const PROBE_BATCH: usize = 16;
+const BATCH_PAUSE: Duration = Duration::from_millis(20);
+/// The longest frame, in bytes.
+const MAX_PROBE: usize = 65_535 + 14;

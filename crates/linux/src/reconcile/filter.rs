@@ -1,0 +1,137 @@
+//! The host's packet filter: the rules that let frames through other programs' tables, and weft's own tables for an
+//! exposed host and against router advertisements.
+//!
+//! Docker, firewalld and operators flush chains that they consider their own, so all is checked after every change.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::info;
+use weft_desired::nft::Table;
+use weft_desired::tables::{expose, router_advertisements};
+use weft_desired::{Exposed, HostFilter, Subject, Versioned};
+
+use super::driver::{Outcome, Pace, Reconcile, trouble};
+use crate::forward::changes::Changes;
+use crate::forward::{self, ForwardError, Forwarding, ipv4, routers};
+use crate::nftables::{self, Synced, TableWriter};
+
+/// The part for the host's packet filter.
+pub(super) struct Filter {
+    changes: Changes,
+    /// What the last run put in place.
+    before: HostFilter,
+    expose: TableWriter,
+    routers: TableWriter,
+}
+
+impl Reconcile for Filter {
+    type Spec = HostFilter;
+    const PACE: Pace = Pace {
+        settle: Duration::from_millis(100),
+        // A rule that was taken out is back within five seconds.
+        rest: Duration::from_secs(1)..=Duration::from_secs(3),
+        ..Pace::every(Duration::from_secs(60))
+    };
+
+    async fn reconcile(&mut self, spec: &Versioned<HostFilter>) -> Outcome {
+        // Before reading the rules, so that concurrent changes are detected.
+        self.changes.note();
+        let before = std::mem::replace(&mut self.before, HostFilter::clone(spec));
+        for gone in before.bridges.difference(&spec.bridges) {
+            forward::remove(gone);
+        }
+        for new in spec.bridges.difference(&before.bridges) {
+            forward::remove_duplicates(new);
+        }
+        if let (Some(gone), None) = (&before.exposed, &spec.exposed) {
+            forward::remove_exposed(&gone.bridge);
+        }
+        let mut exposing = Ok(Forwarding::NotFiltered);
+        if before.exposed.is_some() || spec.exposed.is_some() {
+            exposing = self.translate(spec.exposed.as_ref());
+        }
+        if exposing.is_err() && spec.exposed.is_none() {
+            self.before.exposed = before.exposed;
+        }
+
+        let mut results = vec![enable_forwarding(spec.exposed.as_ref())];
+        for bridge in &spec.bridges {
+            let is_exposed = spec.exposed.iter().any(|exposed| exposed.bridge == *bridge);
+            results.push(forward::accept(bridge, is_exposed));
+        }
+        results.push(self.block_router_advertisements(spec));
+        if spec.has_ipv6 {
+            results.push(forward::check_reverse_path(&spec.bridges));
+        }
+        let passing = results.into_iter().fold(Ok(Forwarding::NotFiltered), forward::both);
+        if forward::both(exposing.clone(), passing.clone()) == Ok(Forwarding::NowAccepted) {
+            info!("the host's packet filter lets frames pass");
+        }
+
+        let mut outcome = Outcome::of(passing.err());
+        outcome.trouble.extend(exposing.err().map(|why| trouble(Subject::Exposed, &why)));
+        if spec.needs_bridge_netfilter && !Path::new("/proc/sys/net/bridge").exists() {
+            outcome.trouble.push(trouble(Subject::Host, &NO_BRIDGE_NETFILTER));
+        }
+        outcome
+    }
+
+    async fn disturbed(&mut self) {
+        self.changes.next().await;
+    }
+}
+
+impl Filter {
+    pub(super) fn new() -> Self {
+        Self {
+            changes: Changes::watch(),
+            before: HostFilter::default(),
+            expose: TableWriter::new(expose::TABLE),
+            routers: TableWriter::new(router_advertisements::TABLE),
+        }
+    }
+
+    /// Writes or removes an exposed host's table.
+    fn translate(&mut self, exposed: Option<&Exposed>) -> Result<Forwarding, ForwardError> {
+        let table = exposed.map(|exposed| {
+            let links = fs::read_to_string("/proc/thread-self/net/dev").unwrap_or_default();
+            let names = links.lines().filter_map(|line| line.split_once(':'));
+            expose::table(exposed, names.map(|(name, _)| name.trim()))
+        });
+        match sync(&mut self.expose, table) {
+            // There is nothing to translate, and hardly ever a Docker bridge to keep apart.
+            Err(error) if error.is_unsupported() && exposed.is_some_and(|it| it.masqueraded.is_empty()) => Ok(Forwarding::NotFiltered),
+            synced => synced.map_err(|error| ForwardError::Exposed(format!("cannot masquerade: {error}"))),
+        }
+    }
+
+    /// Prevents containers from becoming the host's IPv6 router.
+    fn block_router_advertisements(&mut self, spec: &HostFilter) -> Result<Forwarding, ForwardError> {
+        let bridges = spec.bridges.iter().map(String::as_str);
+        let table = router_advertisements::table(bridges.filter(|name| routers::ignore(name).is_err()));
+        sync(&mut self.routers, table).map_err(|error| ForwardError::Routers(error.to_string()))
+    }
+}
+
+fn sync(writer: &mut TableWriter, table: Option<Table>) -> Result<Forwarding, nftables::Error> {
+    let table = table.map(Arc::new);
+    let synced = writer.sync(table.as_ref())?;
+    if table.is_some() && synced != Synced::Unchanged {
+        return Ok(Forwarding::NowAccepted);
+    }
+    Ok(Forwarding::NotFiltered)
+}
+
+/// Enables IP forwarding for masqueraded traffic.
+fn enable_forwarding(exposed: Option<&Exposed>) -> Result<Forwarding, ForwardError> {
+    let mut subnets = exposed.iter().flat_map(|exposed| &exposed.masqueraded);
+    if subnets.any(|subnet| subnet.cidr.addr().is_ipv4()) {
+        ipv4::switch_on().map_err(|error| ForwardError::Switched(error.to_string()))?;
+    }
+    Ok(Forwarding::NotFiltered)
+}
+
+const NO_BRIDGE_NETFILTER: &str = "pods reach no Kubernetes Service: the kernel module br_netfilter is not loaded; run `modprobe br_netfilter`, on RHEL, Rocky and Alma Linux after `dnf install kernel-modules-extra`";

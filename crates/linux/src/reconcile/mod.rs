@@ -1,0 +1,342 @@
+//! Keeps the kernel as the peer's [`Desired`] state says, and reports what it observes.
+//!
+//! ```text
+//!                  ┌─▶ links ───── bridges ──┬─▶ containers
+//!   Kernel::set ───┼─▶ fast datapath ─ VXLAN ┴─▶ MACs ◀── Kernel::place
+//!                  └─▶ filter, three tables, gateways, ranges          all of them ──▶ Report
+//! ```
+//!
+//! Each part implements `Reconcile`, and one loop in `driver` runs it. Each has a thread of its own, because the kernel
+//! carries out a netlink request before the call returns: a large table must not delay a gateway's address, which
+//! expires within seconds, nor the daemon.
+
+mod backoff;
+mod containers;
+mod driver;
+mod fast_datapath;
+mod filter;
+mod gateways;
+mod link_cache;
+mod links;
+mod macs;
+mod ranges;
+mod tables;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{io, thread};
+
+use rtnetlink::packet_route::link::{InfoKind, LinkMessage};
+use thiserror::Error;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
+use tracing::{debug, warn};
+use weft_api::Cidr;
+use weft_desired::nft::TableId;
+use weft_desired::tables::{expose, router_advertisements, vxlan_guard};
+use weft_desired::{Desired, LinkNames, Part, Placement, Report, Versioned, gateway, policy, service};
+use weft_wire::{MacAddr, NetworkKey, PeerName};
+
+use crate::bridge::BridgeError;
+use crate::links::{is_kind, name_of};
+use crate::netns::run_in;
+use crate::tap::{Tap, TapError};
+use crate::{Netlink, NetlinkError, executor, netns_lookup, nftables};
+use containers::Containers;
+use driver::{Reconcile, Reports, drive};
+use fast_datapath::FastDatapath;
+use filter::Filter;
+use gateways::Gateways;
+use links::{Links, Switch};
+use macs::{FdbQueue, Macs};
+use ranges::Ranges;
+use tables::HostTable;
+
+/// What is fixed while the router runs.
+#[derive(Debug, Clone)]
+pub struct KernelConfig {
+    /// The links of the default network.
+    pub links: LinkNames,
+    /// The MAC of every bridge.
+    pub mac: MacAddr,
+    /// The MTU of every network, in bytes.
+    pub mtu: u32,
+    /// How many queues the default network's TAP has.
+    pub tap_queues: NonZeroUsize,
+    /// The name of the VXLAN.
+    pub vxlan: String,
+    /// Its UDP port.
+    pub vxlan_port: u16,
+    /// How the names of the host's ends of containers' interfaces begin.
+    pub port_prefix: &'static str,
+    /// The file that lists the bridges joined to the default one, see [`crate::bridge_link`].
+    pub bridge_links: PathBuf,
+}
+
+impl KernelConfig {
+    fn is_port(&self, link: &LinkMessage) -> bool {
+        name_of(link).starts_with(self.port_prefix) && is_kind(link, &InfoKind::Veth)
+    }
+}
+
+/// A running driver, and what it found.
+#[derive(Debug)]
+pub struct Started {
+    /// The driver.
+    pub kernel: Kernel,
+    /// The default network's TAP.
+    pub tap: Tap,
+    /// Its reports. The parts wait while these are not read.
+    pub reports: mpsc::Receiver<Report>,
+    /// The host's ends of containers' interfaces; `None` if they cannot be listed.
+    pub ports: Option<BTreeSet<String>>,
+    /// The host's addresses, as in [`Report::Addresses`].
+    pub addresses: Vec<Cidr>,
+}
+
+/// Why a network's links cannot be brought up, or the driver cannot run.
+#[derive(Debug, Error)]
+pub enum StartError {
+    /// The kernel refused something.
+    #[error(transparent)]
+    Netlink(#[from] NetlinkError),
+    /// The bridge cannot be had.
+    #[error(transparent)]
+    Bridge(#[from] BridgeError),
+    /// The TAP cannot be had.
+    #[error(transparent)]
+    Tap(#[from] TapError),
+    /// No thread, or no runtime on it.
+    #[error("cannot start a thread: {0}")]
+    Thread(io::Error),
+}
+
+/// The TAPs of the networks beside the default one.
+type Taps = BTreeMap<NetworkKey, Arc<Tap>>;
+
+/// Passes a part's version on if it is new.
+type Feed = Box<dyn Fn(&Desired) + Send + Sync>;
+
+/// The driver. Dropping it ends its threads and leaves the kernel as it is.
+pub struct Kernel {
+    netlink: Netlink,
+    reports: Reports,
+    feeds: Vec<Feed>,
+    queue: Arc<FdbQueue>,
+    taps: watch::Receiver<Taps>,
+    /// Asks for the removal of the VXLAN, with a sender that is dropped when that is done.
+    stop: oneshot::Sender<oneshot::Sender<()>>,
+}
+
+impl std::fmt::Debug for Kernel {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Kernel").finish_non_exhaustive()
+    }
+}
+
+impl Kernel {
+    /// Brings the default network's bridge and TAP up. Nothing else changes until a part has a version above 0; repairs
+    /// and placements begin with that of the links.
+    ///
+    /// # Errors
+    /// Something essential to forwarding is unavailable: there is no TUN device, permission is denied, or another
+    /// router uses the TAP.
+    pub async fn start(config: KernelConfig) -> Result<Started, StartError> {
+        let netlink = Netlink::new()?;
+        let default = Switch::new(&config, &NetworkKey::Default, &config.links);
+        let tap = default.bring_up(&netlink, config.tap_queues).await?;
+        let ports = netlink.list_links(config.port_prefix).await;
+        let ports = ports.inspect_err(|error| debug!(%error, "cannot list the containers' veth interfaces"));
+        let addresses = links::host_addresses(&netlink).await.unwrap_or_default();
+        let (sender, reports) = mpsc::channel(MAX_REPORTS);
+        Ok(Started {
+            kernel: Self::start_parts(Arc::new(config), netlink, Reports(sender)).await?,
+            tap,
+            reports,
+            ports: ports.ok().map(BTreeSet::from_iter),
+            addresses,
+        })
+    }
+
+    async fn start_parts(config: Arc<KernelConfig>, netlink: Netlink, reports: Reports) -> Result<Self, StartError> {
+        let (publish_taps, taps) = watch::channel(Taps::new());
+        let (publish_switches, switches) = watch::channel(Versioned::default());
+        let (publish_device, device) = watch::channel(Versioned::default());
+        let (stop, stopped) = oneshot::channel();
+        let mut kernel = Self {
+            netlink,
+            reports,
+            feeds: Vec::new(),
+            queue: Arc::default(),
+            taps,
+            stop,
+        };
+
+        let (shared, ranges) = (config.clone(), kernel.feed(|all| &all.ranges));
+        kernel.start_part(Part::Links, |all| &all.links, |netlink, reports| {
+            Links::new(shared, netlink, reports, ranges, publish_switches, publish_taps)
+        }).await?;
+        let (shared, bridges) = (config.clone(), switches.clone());
+        kernel.start_part(Part::Containers, |all| &all.containers, |netlink, reports| {
+            Containers::new(shared, netlink, reports, bridges)
+        }).await?;
+        let bridge = config.links.bridge.clone();
+        kernel.start_part(Part::Gateways, |all| &all.gateways, |netlink, reports| Gateways::new(netlink, reports, bridge)).await?;
+        let bridge = config.links.bridge.clone();
+        kernel.start_part(Part::Ranges, |all| &all.ranges, |netlink, _| Ranges { netlink, bridge }).await?;
+        kernel.start_part(Part::Filter, |all| &all.filter, |_, _| Filter::new()).await?;
+        kernel.start_part(Part::Policies, |all| &all.policies, |_, _| HostTable::new()).await?;
+        kernel.start_part(Part::Services, |all| &all.services, |_, _| HostTable::new()).await?;
+        kernel.start_part(Part::GatewayRules, |all| &all.gateway_rules, |_, _| HostTable::new()).await?;
+
+        let (reports, queue, vxlan) = (kernel.reports.clone(), kernel.queue.clone(), config.vxlan.clone());
+        spawn("Macs", async move |netlink| {
+            let mut macs = Macs::new(netlink, reports.clone(), queue, vxlan, device);
+            drive(&mut macs, switches, None, &reports).await;
+        }).await?;
+        let (reports, specs) = (kernel.reports.clone(), kernel.feed(|all| &all.fast_datapath));
+        spawn("FastDatapath", async move |netlink| {
+            let mut part = FastDatapath::new(&config, netlink, reports.clone(), publish_device);
+            tokio::select! {
+                Ok(_done) = stopped => part.close().await,
+                () = drive(&mut part, specs, Some(Part::FastDatapath), &reports) => {}
+            }
+        }).await?;
+        Ok(kernel)
+    }
+
+    async fn start_part<R: Reconcile<Spec: Default + Send + Sync + 'static>>(
+        &mut self,
+        part: Part,
+        field: fn(&Desired) -> &Versioned<R::Spec>,
+        make: impl FnOnce(Netlink, Reports) -> R + Send + 'static,
+    ) -> Result<(), StartError> {
+        let (specs, reports) = (self.feed(field), self.reports.clone());
+        let run = async move |netlink| {
+            let mut reconciler = make(netlink, reports.clone());
+            drive(&mut reconciler, specs, Some(part), &reports).await;
+        };
+        spawn(&format!("{part:?}"), run).await
+    }
+
+    /// The versions of a field, as [`Self::set`] passes them on.
+    fn feed<T: Default + Send + Sync + 'static>(&mut self, field: fn(&Desired) -> &Versioned<T>) -> watch::Receiver<Versioned<T>> {
+        let (sender, receiver) = watch::channel(Versioned::default());
+        self.feeds.push(Box::new(move |desired| {
+            let spec = field(desired);
+            if spec.version() != sender.borrow().version() {
+                sender.send_replace(spec.clone());
+            }
+        }));
+        receiver
+    }
+
+    /// Wakes the parts whose versions have changed.
+    pub fn set(&self, desired: &Desired) {
+        for feed in &self.feeds {
+            feed(desired);
+        }
+    }
+
+    /// Sets where a bridge sends the frames for a MAC, also after its links are made again.
+    pub fn place(&self, network: NetworkKey, mac: MacAddr, placement: Placement) {
+        self.queue.place((network, mac), placement);
+    }
+
+    /// Asks behind which ports the bridges have learned these MACs; each is answered by a [`Report::Learned`].
+    pub fn find_ports(&self, macs: Vec<(NetworkKey, MacAddr)>) {
+        self.queue.look_up(macs);
+    }
+
+    /// Sends a frame to a peer's bridge through the VXLAN. It is dropped if there is none, or too many are waiting.
+    pub fn send_probe(&self, peer: PeerName, to: (Ipv4Addr, u16), frame: Vec<u8>) {
+        self.queue.probe(peer.to_mac(), to, frame);
+    }
+
+    /// The TAPs of the networks beside the default one, up to date as of the last report of a network or of the links.
+    pub fn taps(&self) -> BTreeMap<NetworkKey, Arc<Tap>> {
+        self.taps.borrow().clone()
+    }
+
+    /// A netlink socket on the caller's runtime.
+    pub fn netlink(&self) -> Netlink {
+        self.netlink.clone()
+    }
+
+    /// Removes the VXLAN and its guard. Everything else stays for the next run.
+    pub async fn stop(self) {
+        let (done, closed) = oneshot::channel();
+        if self.stop.send(done).is_ok() && timeout(STOP_TIMEOUT, closed).await.is_err() {
+            warn!("the kernel is slow: the VXLAN and its firewall rules are not removed yet");
+        }
+    }
+}
+
+/// Removes the table of services from the containers behind these ports, as far as they are found.
+pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>) {
+    for (_, location) in netns_lookup::behind(netlink, ports).await.unwrap_or_default() {
+        if let Some(ns) = location.open() {
+            // A container that cannot be entered keeps a table that leads nowhere.
+            let _ = run_in(&ns, || nftables::delete_table(service::TABLE));
+        }
+    }
+}
+
+/// Removes the tables that the driver makes on the host. The VXLAN must be gone, since its guard is among them.
+///
+/// # Errors
+/// The kernel refuses; the remaining tables stay.
+pub fn remove_tables() -> Result<(), nftables::Error> {
+    TABLES.into_iter().try_for_each(nftables::delete_table)
+}
+
+/// Makes a value the next version for other parts, unless it is the same as the last.
+fn publish<T: PartialEq>(to: &watch::Sender<Versioned<T>>, value: T) {
+    to.send_if_modified(|last| {
+        let before = last.version();
+        last.set(value);
+        last.version() != before
+    });
+}
+
+/// Runs something on a thread of its own, with a netlink socket. The thread is in the caller's network namespace.
+async fn spawn(name: &str, run: impl AsyncFnOnce(Netlink) + Send + 'static) -> Result<(), StartError> {
+    let (started, result) = oneshot::channel();
+    let thread = thread::Builder::new().name(format!("weft-{}", name.to_lowercase()));
+    let spawned = thread.spawn(move || {
+        let prepare = || {
+            let runtime = executor::new().map_err(StartError::Thread)?;
+            let netlink = runtime.block_on(async { Netlink::new() })?;
+            Ok((runtime, netlink))
+        };
+        match prepare() {
+            Ok((runtime, netlink)) => {
+                drop(started);
+                runtime.block_on(run(netlink));
+            }
+            Err(error) => drop(started.send(error)),
+        }
+    });
+    spawned.map_err(StartError::Thread)?;
+    result.await.map_or(Ok(()), Err)
+}
+
+/// The driver's tables on the host, but for the interlock, which ends with the router.
+const TABLES: [TableId; 6] = [
+    vxlan_guard::TABLE,
+    expose::TABLE,
+    router_advertisements::TABLE,
+    policy::TABLE,
+    gateway::TABLE,
+    service::TABLE,
+];
+/// The most reports that wait to be read.
+const MAX_REPORTS: usize = 256;
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests;

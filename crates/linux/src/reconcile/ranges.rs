@@ -1,0 +1,45 @@
+//! Warns of overlaps between weft's ranges and the host's own routes, whichever came first.
+//!
+//! A VPN, another LAN or a Docker network may appear at any time, so the routes are checked periodically.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tracing::debug;
+use weft_api::Cidr;
+use weft_desired::Versioned;
+
+use super::driver::{Outcome, Pace, Reconcile};
+use crate::Netlink;
+use crate::overlap::overlapping_routes;
+
+/// The part for weft's ranges.
+pub(super) struct Ranges {
+    pub(super) netlink: Netlink,
+    /// Routes through this bridge are weft's own.
+    pub(super) bridge: String,
+}
+
+impl Reconcile for Ranges {
+    type Spec = Vec<Cidr>;
+    const PACE: Pace = Pace::every(Duration::from_secs(15));
+
+    async fn reconcile(&mut self, ranges: &Versioned<Vec<Cidr>>) -> Outcome {
+        let (begun, mut overlaps) = (Instant::now(), Vec::new());
+        for range in ranges.iter() {
+            let pool = (range.addr(), range.prefix());
+            match overlapping_routes(&self.netlink, pool, &self.bridge).await {
+                Ok(routes) => overlaps.extend(routes.into_iter().map(|route| {
+                    format!("the range {range} overlaps the host's route {route}: containers cannot reach what is behind it; choose another --ipalloc-range on all peers")
+                })),
+                Err(error) => debug!(%error, "the host's routes cannot be read"),
+            }
+        }
+        // A very large routing table takes a while to read.
+        let pause = Self::PACE.interval.max(begun.elapsed() * 100);
+        Outcome {
+            next: Some(Instant::now() + pause),
+            ..Outcome::of(overlaps)
+        }
+    }
+}

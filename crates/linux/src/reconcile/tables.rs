@@ -1,0 +1,136 @@
+//! The host's tables of policies, services and gateways. Only what changed is written, and what another program changes
+//! is put back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::{info, warn};
+use weft_desired::nft::{Table, TableId};
+use weft_desired::tables::interlock;
+use weft_desired::{GatewayRules, PolicyRules, ServiceRules, Versioned, gateway, policy, service};
+
+use super::driver::{Outcome, Pace, Reconcile};
+use crate::nftables::{self, Synced, TableWriter};
+
+/// What a table is built from.
+pub(super) trait Rules {
+    /// The table.
+    const TABLE: TableId;
+    /// What is remembered between two builds.
+    type Builder: Default;
+
+    /// The table; `None` if there should be none.
+    fn build(&self, builder: &mut Self::Builder) -> Option<Arc<Table>>;
+    /// Whether it replaces the table of an earlier run.
+    fn is_complete(&self) -> bool;
+}
+
+macro_rules! rules {
+    ($($rules:ty: $module:ident),*) => {$(
+        impl Rules for $rules {
+            const TABLE: TableId = $module::TABLE;
+            type Builder = $module::Builder;
+
+            fn build(&self, builder: &mut Self::Builder) -> Option<Arc<Table>> {
+                builder.build(self)
+            }
+
+            fn is_complete(&self) -> bool {
+                self.is_complete
+            }
+        }
+    )*};
+}
+rules!(PolicyRules: policy, ServiceRules: service, GatewayRules: gateway);
+
+/// The part for one table.
+pub(super) struct HostTable<R: Rules> {
+    builder: R::Builder,
+    /// The table, and the version that it was built from.
+    built: (u64, Option<Arc<Table>>),
+    writer: TableWriter,
+    /// Only the table of policies has one.
+    interlock: Option<Interlock>,
+}
+
+impl<R: Rules> HostTable<R> {
+    pub(super) fn new() -> Self {
+        Self {
+            builder: R::Builder::default(),
+            built: (0, None),
+            writer: TableWriter::watching(R::TABLE),
+            interlock: (R::TABLE == policy::TABLE).then(Interlock::new),
+        }
+    }
+}
+
+impl<R: Rules> Reconcile for HostTable<R> {
+    type Spec = R;
+    const PACE: Pace = Pace {
+        interval: Duration::from_secs(60),
+        retry: Duration::from_secs(5),
+        settle: Duration::ZERO,
+        rest: Duration::from_millis(100)..=Duration::from_secs(3),
+    };
+
+    async fn reconcile(&mut self, rules: &Versioned<R>) -> Outcome {
+        if self.built.0 == 0 && !rules.is_complete() && nftables::exists(R::TABLE) {
+            return Outcome {
+                is_deferred: true,
+                ..Outcome::default()
+            };
+        }
+        if self.built.0 != rules.version() {
+            self.built = (rules.version(), rules.build(&mut self.builder));
+        }
+        let table = self.built.1.as_ref();
+        if let (Some(interlock), None) = (&mut self.interlock, table) {
+            interlock.set(false);
+        }
+        let synced = self.writer.sync(table);
+        if matches!(synced, Ok(Synced::Repaired)) {
+            info!("another program changed the nftables table {}: rewriting it", R::TABLE);
+        }
+        if let (Some(interlock), Some(_), Ok(_)) = (&mut self.interlock, table, &synced) {
+            interlock.set(true);
+        }
+        Outcome::of(synced.err())
+    }
+
+    async fn disturbed(&mut self) {
+        self.writer.disturbed().await;
+    }
+
+    fn describe(&self, why: &str) -> String {
+        format!("the nftables table {} is not up to date: {why}", R::TABLE)
+    }
+}
+
+/// The table that fails closed while that of policies is missing. It drops what that one has not stamped, so it comes
+/// after it and goes before it.
+struct Interlock {
+    table: Arc<Table>,
+    writer: TableWriter,
+    has_warned: bool,
+}
+
+impl Interlock {
+    fn new() -> Self {
+        Self {
+            table: Arc::new(interlock::table()),
+            writer: TableWriter::new(interlock::TABLE),
+            has_warned: false,
+        }
+    }
+
+    fn set(&mut self, is_engaged: bool) {
+        if let Err(error) = self.writer.sync(is_engaged.then_some(&self.table)) {
+            if !std::mem::replace(&mut self.has_warned, true) {
+                warn!(
+                    %error,
+                    "policies lapse for a moment whenever the host's firewall is flushed; preventing that needs Linux 5.12"
+                );
+            }
+        }
+    }
+}
