@@ -5,20 +5,18 @@
 //! a tool (`nft`). This crate knows nothing of peers, sessions or rings: higher layers make the decisions. Each error
 //! says what was refused and how to fix it.
 //!
+//! * [`reconcile`]: keeps the kernel as the peer desires, by means of the modules below.
 //! * [`bridge`], [`fdb`]: the switch all local containers are plugged into, and what it knows of
 //!   remote MACs.
 //! * [`tap`], [`taps`], [`udp`]: where frames come from and go to; synchronous, for plain threads.
-//! * [`vxlan`]: kernel-to-kernel forwarding and its firewall; [`packet`]: packet sockets.
-//! * [`attach`]: a container's interface; [`ports`]: which containers' ports exist; [`survey`]: what is behind them.
+//! * [`vxlan`]: kernel-to-kernel forwarding; [`packet`]: packet sockets.
+//! * [`attach`]: a container's interface; [`survey`]: what is behind containers' ports.
 //! * [`resolver_address`]: where containers send DNS queries.
 //! * [`netns`]: doing things in another network namespace.
 //! * [`bridge_link`]: another bridge of the host on the same Ethernet.
 //! * [`forward`]: lets frames through the host's packet filter.
 //! * [`overlap`]: host routes that conflict with weft's addresses.
-//! * [`ownership`]: which links are weft's; [`upkeep`]: repairs them.
-//! * [`gateway`]: the addresses of gateways, and routes to them in containers.
-//! * [`masquerade`]: address translation for an exposed host; [`ruleset`]: keeps an nftables table as configured;
-//!   [`container_rules`]: the same in containers.
+//! * [`ownership`]: which links are weft's.
 //! * [`sandbox`]: processes in namespaces of their own, for `weft lab`.
 //! * [`busy_resources`]: waits for what an exiting router still holds.
 //! * [`executor`]: a thread's tokio runtime; [`files`]: deleting, replacing and locking files; [`process`]: `/proc`.
@@ -35,17 +33,14 @@ pub mod bridge;
 pub mod bridge_link;
 pub mod busy_resources;
 mod capability;
-pub mod container_rules;
 pub mod datagrams;
 pub mod executor;
 pub mod fdb;
 pub mod files;
 pub mod forward;
-pub mod gateway;
 pub mod host_lookup;
 mod link_local;
 mod links;
-pub mod masquerade;
 pub mod mounts;
 mod netlink;
 pub mod netns;
@@ -56,11 +51,10 @@ mod notices;
 pub mod overlap;
 pub mod ownership;
 pub mod packet;
-pub mod ports;
 pub mod priority;
 pub mod process;
+pub mod reconcile;
 pub mod resolver_address;
-pub mod ruleset;
 pub mod sandbox;
 pub mod survey;
 pub mod tap;
@@ -68,10 +62,8 @@ pub mod taps;
 #[cfg(test)]
 mod testing;
 pub mod udp;
-pub mod upkeep;
 mod uptime;
 pub mod vxlan;
-pub mod watch_channel;
 
 pub use capability::has_net_admin;
 pub use netlink::{Netlink, NetlinkError};

@@ -63,12 +63,6 @@ impl Changes {
     }
 }
 
-/// How long to rest after a check of the rules that took this long. Where Docker or kube-proxy keep changing a large
-/// rule set, checks would otherwise follow each other and take a whole processor.
-pub(crate) fn rest_after(check: Duration) -> Duration {
-    check.saturating_mul(4).min(MAX_REST)
-}
-
 fn fingerprint() -> Fingerprint {
     let filters = FAMILIES.map(|family| {
         let legacy = family.has_legacy_filter();
@@ -115,5 +109,3 @@ const GET_INFO: libc::c_int = 64;
 const NFTABLES_GROUP: u32 = 1 << 6;
 /// How often the legacy filter and the kernel's settings are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest rest between two checks, so that a rule that was taken out is back within five seconds.
-const MAX_REST: Duration = Duration::from_secs(3);

@@ -2,8 +2,6 @@
 
 use thiserror::Error;
 
-use crate::masquerade::MasqueradeError;
-
 /// Why frames may be held back by the host's packet filter.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ForwardError {
@@ -50,10 +48,4 @@ pub enum ForwardError {
         "containers could make themselves this host's IPv6 router: /proc/sys/net/ipv6 cannot be written, and router advertisements cannot be dropped instead ({0}); if weft runs in a container, start that with `--security-opt apparmor=unconfined --security-opt systempaths=unconfined`"
     )]
     Routers(String),
-}
-
-impl From<MasqueradeError> for ForwardError {
-    fn from(error: MasqueradeError) -> Self {
-        Self::Exposed(error.to_string())
-    }
 }

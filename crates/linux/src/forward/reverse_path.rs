@@ -13,7 +13,7 @@ use super::{ForwardError, Forwarding, firewalld, nft};
 ///
 /// # Errors
 /// [`ForwardError::ReversePath`] if it drops what crosses these bridges.
-pub(super) fn check(bridges: &BTreeSet<String>) -> Result<Forwarding, ForwardError> {
+pub(crate) fn check(bridges: &BTreeSet<String>) -> Result<Forwarding, ForwardError> {
     let routes = fs::read_to_string("/proc/thread-self/net/ipv6_route").unwrap_or_default();
     let is_known = bridges.iter().any(|bridge| is_routed(&routes, bridge));
     if is_known || !Family::V6.is_filtered() {

@@ -4,7 +4,6 @@
 //! bridges. If the sysctl is not writable, as in a container under Docker's AppArmor profile, weft's table `inet
 //! weft_routers` drops them instead.
 
-use std::fmt::Write as _;
 use std::fs;
 use std::io;
 
@@ -17,29 +16,3 @@ pub(crate) fn ignore(bridge: &str) -> io::Result<()> {
         Ok(_) | Err(_) => fs::write(&path, "0"),
     }
 }
-
-/// A script that drops them on the bridges where that setting is not writable; empty if there are none.
-pub(super) fn script<'a>(bridges: impl Iterator<Item = &'a String>) -> String {
-    let mut script = String::new();
-    for bridge in bridges.filter(|bridge| ignore(bridge).is_err()) {
-        if script.is_empty() {
-            script.push_str(BEGIN);
-        }
-        // Writing to a string cannot fail.
-        let _ = writeln!(
-            script,
-            "add rule inet weft_routers input iifname \"{bridge}\" icmpv6 type nd-router-advert drop"
-        );
-    }
-    script
-}
-
-/// A table that is not there cannot be deleted, so it is added first.
-const BEGIN: &str = "\
-add table inet weft_routers
-delete table inet weft_routers
-add table inet weft_routers
-add chain inet weft_routers input { type filter hook input priority -200; policy accept; }
-";
-pub(super) const LIST: &[&str] = &["list", "table", "inet", "weft_routers"];
-pub(super) const DELETE: &[&str] = &["delete", "table", "inet", "weft_routers"];

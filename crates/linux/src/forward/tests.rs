@@ -21,27 +21,27 @@ fn names(bridges: [&str; 2]) -> BTreeSet<String> {
     bridges.map(str::to_owned).into()
 }
 
-async fn found(bridge: &str) -> Forwarding {
-    accept(bridge, false).await.unwrap()
+fn found(bridge: &str) -> Forwarding {
+    accept(bridge, false).unwrap()
 }
 
 #[test]
 fn without_a_filter_that_drops_there_is_no_rule() {
     in_namespace(async |_, _| {
         bridged_frames_are_filtered();
-        assert_eq!(found("weft").await, Forwarding::NotFiltered);
+        assert_eq!(found("weft"), Forwarding::NotFiltered);
         assert_eq!(sh("nft list ruleset"), "");
         sh(
             "nft add table inet t; nft 'add chain inet t c { type filter hook forward priority 0; policy accept; }'",
         );
         let before = sh("nft -a list ruleset");
-        assert_eq!(found("weft").await, Forwarding::NotFiltered);
+        assert_eq!(found("weft"), Forwarding::NotFiltered);
         assert_eq!(sh("nft -a list ruleset"), before);
         sh(
             "sysctl -q -w net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0",
         );
         sh("iptables-nft -P FORWARD DROP");
-        assert_eq!(found("weft").await, Forwarding::NotFiltered);
+        assert_eq!(found("weft"), Forwarding::NotFiltered);
     });
 }
 
@@ -59,28 +59,28 @@ fn both_kinds_of_iptables_get_the_rule_where_docker_wants_it() {
                 "{tool} -P FORWARD DROP; {tool} -A FORWARD -i eth7 -j ACCEPT"
             ));
             let before = sh(&format!("{tool}-save | grep -v '^#'"));
-            assert_eq!(found("weft").await, Forwarding::NowAccepted, "{tool}");
-            assert_eq!(found("weft").await, Forwarding::Accepted, "{tool}");
-            assert_eq!(found("other").await, Forwarding::NowAccepted, "{tool}");
+            assert_eq!(found("weft"), Forwarding::NowAccepted, "{tool}");
+            assert_eq!(found("weft"), Forwarding::Accepted, "{tool}");
+            assert_eq!(found("other"), Forwarding::NowAccepted, "{tool}");
             let rules = sh(&format!("{tool} -S FORWARD"));
             assert_eq!(
                 rules.matches("--comment weft").count(),
                 2,
                 "{tool}: {rules}"
             );
-            assert_eq!(bridges().await, names(["other", "weft"]), "{tool}");
-            remove("other").await;
+            assert_eq!(bridges(), names(["other", "weft"]), "{tool}");
+            remove("other");
 
             // As when Docker starts.
             sh(&format!(
                 "{tool} -N DOCKER-USER; {tool} -A DOCKER-USER -j RETURN; {tool} -I FORWARD -j DOCKER-USER"
             ));
-            assert_eq!(found("weft").await, Forwarding::NowAccepted, "{tool}");
+            assert_eq!(found("weft"), Forwarding::NowAccepted, "{tool}");
             let rules = sh(&format!("{tool} -S DOCKER-USER"));
             let ours = "-A DOCKER-USER -i weft -o weft -m comment --comment weft -j ACCEPT";
             assert_eq!(rules.lines().nth(1), Some(ours), "{tool}");
-            assert_eq!(found("weft").await, Forwarding::Accepted, "{tool}");
-            remove("weft").await;
+            assert_eq!(found("weft"), Forwarding::Accepted, "{tool}");
+            remove("weft");
             sh(&format!(
                 "{tool} -D FORWARD -j DOCKER-USER; {tool} -F DOCKER-USER; {tool} -X DOCKER-USER"
             ));
@@ -106,16 +106,16 @@ fn rules_that_iptables_cannot_read_are_no_reason_to_add_ours_again() {
             let rules = sh(&format!("nft list chain ip filter {chain}"));
             rules.matches("oifname \"weft\"").count()
         };
-        assert_eq!(found("weft").await, Forwarding::NowAccepted);
-        assert_eq!(found("weft").await, Forwarding::Accepted);
+        assert_eq!(found("weft"), Forwarding::NowAccepted);
+        assert_eq!(found("weft"), Forwarding::Accepted);
         assert_eq!((ours("DOCKER-USER"), ours("FORWARD")), (1, 0));
 
         // Here not even the policy can be told.
         foreign("FORWARD");
-        assert_eq!(found("weft").await, Forwarding::NowAccepted);
-        assert_eq!(found("weft").await, Forwarding::Accepted);
+        assert_eq!(found("weft"), Forwarding::NowAccepted);
+        assert_eq!(found("weft"), Forwarding::Accepted);
         assert_eq!(ours("FORWARD"), 1);
-        remove("weft").await;
+        remove("weft");
         assert_eq!((ours("DOCKER-USER"), ours("FORWARD")), (0, 0));
     });
 }
@@ -137,8 +137,8 @@ fn chains_of_nftables_that_drop_get_the_rule_and_others_do_not() {
             ));
         }
         let before = sh("nft list ruleset");
-        assert_eq!(found("weft").await, Forwarding::NowAccepted);
-        assert_eq!(found("weft").await, Forwarding::Accepted);
+        assert_eq!(found("weft"), Forwarding::NowAccepted);
+        assert_eq!(found("weft"), Forwarding::Accepted);
         let rules = sh("nft list ruleset");
         let ours = "iifname \"weft\" oifname \"weft\" accept comment \"weft\"";
         assert_eq!(rules.matches(ours).count(), 2, "{rules}");
@@ -147,63 +147,11 @@ fn chains_of_nftables_that_drop_get_the_rule_and_others_do_not() {
             assert_eq!(rules.matches(&bridged).count(), 1, "{rules}");
         }
         assert!(!sh("nft list table inet harmless").contains("weft"));
-        assert_eq!(found("other").await, Forwarding::NowAccepted);
-        assert_eq!(bridges().await, names(["other", "weft"]));
-        remove("weft").await;
-        remove("other").await;
+        assert_eq!(found("other"), Forwarding::NowAccepted);
+        assert_eq!(bridges(), names(["other", "weft"]));
+        remove("weft");
+        remove("other");
         assert_eq!(sh("nft list ruleset"), before);
-    });
-}
-
-#[test]
-fn what_is_flushed_is_put_back() {
-    for tool in ["iptables-legacy", "iptables-nft"] {
-        in_namespace(async |_, _| {
-            bridged_frames_are_filtered();
-            let guard = Guard::start();
-            guard.add("weft");
-            for _ in 0..2 {
-                // The filter comes, or is emptied, while the guard is there.
-                sh(&format!("{tool} -P FORWARD DROP; {tool} -F FORWARD"));
-                let back = async {
-                    while !sh(&format!("{tool} -S FORWARD")).contains("--comment weft") {
-                        tokio::time::sleep(Duration::from_millis(50)).await;
-                    }
-                };
-                let back = tokio::time::timeout(Duration::from_secs(5), back).await;
-                assert!(back.is_ok(), "{tool}: not put back");
-            }
-            assert_eq!(guard.trouble(), None);
-        });
-    }
-}
-
-#[test]
-fn of_many_rules_that_were_added_in_vain_one_stays() {
-    in_namespace(async |_, _| {
-        bridged_frames_are_filtered();
-        let ours = "DOCKER-USER -i weft -o weft -m comment --comment weft -j ACCEPT";
-        sh(&format!(
-            "iptables-nft -P FORWARD DROP; iptables-nft -N DOCKER-USER; iptables-nft -A FORWARD -j DOCKER-USER
-             for i in 1 2 3 4 5 6 7 8 9; do iptables-nft -I {ours}; done
-             iptables-nft -A DOCKER-USER -i weft -o eth0 -j ACCEPT
-             nft insert rule ip filter DOCKER-USER iifname eth0 ct state new counter"
-        ));
-        let count = || {
-            let rules = sh("nft list chain ip filter DOCKER-USER");
-            let ours = rules.matches("oifname \"weft\"").count();
-            (ours, rules.matches("counter").count())
-        };
-        assert_eq!(count(), (9, 11));
-        let guard = Guard::start();
-        guard.add("weft");
-        let thinned = async {
-            while count() != (1, 3) {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        let thinned = tokio::time::timeout(Duration::from_secs(5), thinned).await;
-        assert!(thinned.is_ok(), "{:?}", count());
     });
 }
 
@@ -230,7 +178,7 @@ fn firewalld_that_keeps_others_out_is_told_of_with_what_to_do() {
         };
         let there = tokio::time::timeout(Duration::from_secs(5), there).await;
         assert!(there.is_ok(), "the owner's chain is not there");
-        let error = accept("weft", false).await.unwrap_err();
+        let error = accept("weft", false).unwrap_err();
         assert!(
             error.to_string().contains("--add-interface=weft"),
             "{error}"
@@ -241,13 +189,13 @@ fn firewalld_that_keeps_others_out_is_told_of_with_what_to_do() {
             add rule inet firewalld zones iifname \"weft\" goto filter_FWD_trusted\n";
         std::io::Write::write_all(&mut input, zones.as_bytes()).unwrap();
         let trusted = async {
-            while accept("weft", false).await != Ok(Forwarding::Accepted) {
+            while accept("weft", false) != Ok(Forwarding::Accepted) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
         let trusted = tokio::time::timeout(Duration::from_secs(5), trusted).await;
         assert!(trusted.is_ok(), "the zone is not seen");
-        assert!(accept("other", false).await.is_err());
+        assert!(accept("other", false).is_err());
         drop(input);
         owner.wait().unwrap();
     });
@@ -271,22 +219,5 @@ fn ipv6_packets_that_firewalld_takes_for_forged_are_told_of() {
         assert_eq!(check(), Err(ForwardError::ReversePath));
         sh("ip address add fd00::1/64 dev weft nodad");
         assert_eq!(check(), Ok(Forwarding::NotFiltered));
-    });
-}
-
-#[test]
-fn a_new_bridge_does_not_wait_for_the_pause_between_checks() {
-    in_namespace(async |_, _| {
-        bridged_frames_are_filtered();
-        sh("iptables-nft -P FORWARD DROP");
-        // From here on, time passes only while the guard sleeps.
-        tokio::time::pause();
-        let begun = Instant::now();
-        let mut guard = Guard::start();
-        guard.outcomes.changed().await.unwrap();
-        guard.add("weft");
-        guard.outcomes.changed().await.unwrap();
-        assert!(sh("iptables-nft -S FORWARD").contains("-i weft -o weft"));
-        assert_eq!(begun.elapsed(), Duration::ZERO);
     });
 }

@@ -200,6 +200,3 @@ const OPEN_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The lifetime of an address that is not renewed: longer than a router restart, but shorter than an acceptable wait
 /// for failover.
 const LIFETIME: Duration = Duration::from_secs(8);
-
-#[cfg(test)]
-mod tests;

@@ -10,18 +10,16 @@
 //! first and remove it last.
 //!
 //! The kernel listens on all host addresses regardless of the device's settings. So the device is up only while a
-//! [`guard`] protects the port.
+//! guard ([`weft_desired::tables::vxlan_guard`]) protects the port.
 //!
 //! Invariant: as for the bridge, every function is idempotent, and does not disturb traffic if the device is already
 //! configured correctly.
-
-pub mod guard;
 
 use std::net::Ipv4Addr;
 
 use nix::errno::Errno;
 use rtnetlink::packet_route::link::{
-    InfoData, InfoKind, InfoVxlan, LinkInfo, LinkMessage, VxlanDf,
+    InfoData, InfoKind, InfoVxlan, LinkFlags, LinkInfo, LinkMessage, VxlanDf,
 };
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
@@ -66,7 +64,7 @@ pub enum VxlanError {
 }
 
 /// Creates the device as a port of the bridge, or reconfigures an existing one, and returns its link index. The
-/// [`guard`] must already be in place.
+/// guard must already be in place.
 pub async fn ensure_vxlan(
     netlink: &Netlink,
     config: &VxlanConfig,
@@ -100,6 +98,12 @@ pub async fn ensure_vxlan(
 pub async fn is_there(netlink: &Netlink, config: &VxlanConfig) -> Result<bool, NetlinkError> {
     let link = netlink.find_link(&config.name).await?;
     Ok(link.is_some_and(|link| is_as(&link, config)))
+}
+
+/// The index of the link with this name, if it is there and up.
+pub(crate) async fn index_if_up(netlink: &Netlink, name: &str) -> Result<Option<u32>, NetlinkError> {
+    let header = netlink.find_link(name).await?.map(|link| link.header);
+    Ok(header.filter(|it| it.flags.contains(LinkFlags::Up)).map(|it| it.index))
 }
 
 /// Removes weft's VXLAN device. Succeeds if there is none, and leaves any other link of this name alone.
@@ -220,7 +224,7 @@ const PERMANENT_NOARP: u16 = 0x80 | 0x40;
 
 #[cfg(test)]
 mod tests {
-    use rtnetlink::packet_route::link::{InfoBridgePort, InfoPortData, LinkFlags};
+    use rtnetlink::packet_route::link::{InfoBridgePort, InfoPortData};
 
     use super::*;
     use crate::bridge::{BridgeConfig, ensure_bridge};

@@ -1,52 +1,42 @@
 //! A gateway's addresses come, stay while they are wanted, and go by themselves.
 
-use std::time::Instant;
+use std::net::IpAddr;
 
-use weft_wire::MacAddr;
+use weft_desired::GatewayInstance;
+use weft_wire::resolution::announcement;
 
 use super::*;
-use crate::testing;
+use crate::packet::PacketSender;
 
-fn instance(is_active: bool) -> Instance {
-    Instance {
-        way: UplinkSpec {
-            to: vec![("0.0.0.0".parse().unwrap(), 0)],
-            address: Some("192.0.2.7".parse().unwrap()),
-            interface: None,
-        },
-        inner: ("10.32.0.9".parse().unwrap(), 12),
+async fn set(host: &mut Host, is_active: bool) {
+    let spec = r#"{"name": "out", "to": ["0.0.0.0/0"], "address": "192.0.2.7", "inner": "10.32.0.9/12"}"#;
+    let gateway = gateway::Gateway::new(serde_json::from_str(spec).unwrap());
+    let instance = GatewayInstance {
+        gateway: Arc::new(gateway.unwrap()),
         is_active,
         announces: false,
-    }
+    };
+    let applied = host.apply(Part::Gateways, |all| all.gateways.set(vec![instance]));
+    assert_eq!(applied.await, []);
 }
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(20);
-    while !holds().await {
-        assert!(Instant::now() < end, "not in time: {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
+fn says(host: &Host, text: &str) -> bool {
+    host.gateway("out").unwrap().trouble.is_some_and(|why| why.contains(text))
 }
 
 #[test]
 fn addresses_are_there_while_the_gateway_is_carried() {
-    testing::in_namespace(async |netlink, _| {
-        netlink.add_bridge("weft").await.unwrap();
-        netlink.set_up("weft").await.unwrap();
-        let reconciler = Reconciler::start(netlink.clone(), "weft");
-        let set =
-            |is_active| reconciler.set(Instances::from([("out".to_owned(), instance(is_active))]));
-        let trouble = || reconciler.found("out").and_then(|found| found.trouble);
-        let says = |text: &str| trouble().is_some_and(|why| why.contains(text));
-        set(true);
-        until("no route", async || says("has no default route")).await;
+    in_namespace(async |netlink, _| {
+        let mut host = Host::start().await;
+        set(&mut host, true).await;
+        until("no route", async || says(&host, "has no default route")).await;
         netlink.add_veth("eth0", "far").await.unwrap();
         netlink.set_up("eth0").await.unwrap();
         let own = "192.0.2.1".parse().unwrap();
         netlink.add_address("eth0", own, 24).await.unwrap();
         let default = ("0.0.0.0".parse().unwrap(), 0);
         netlink.add_route(default, None, "eth0").await.unwrap();
-        until("no carrier", async || says("eth0 is down")).await;
+        until("no carrier", async || says(&host, "eth0 is down")).await;
         netlink.set_up("far").await.unwrap();
         let has = async |link: &str, address: &str| {
             let all = netlink.list_addresses(link).await.unwrap();
@@ -60,18 +50,18 @@ fn addresses_are_there_while_the_gateway_is_carried() {
         netlink.del_address("weft", inner, 12).await.unwrap();
         until("back", both).await;
         until("known", async || {
-            reconciler.found("out").is_some_and(|found| found.has)
+            host.gateway("out").is_some_and(|found| found.has_address)
         })
         .await;
-        set(false);
+        set(&mut host, false).await;
         until("given up", async || {
             !has("weft", "10.32.0.9/12").await && !has("eth0", "192.0.2.7/32").await
         })
         .await;
-        set(true);
+        set(&mut host, true).await;
         until("carried again", both).await;
         // As when the router dies.
-        drop(reconciler);
+        drop(host);
         until("expired", async || {
             !has("weft", "10.32.0.9/12").await && !has("eth0", "192.0.2.7/32").await
         })
@@ -82,19 +72,14 @@ fn addresses_are_there_while_the_gateway_is_carried() {
 
 #[test]
 fn an_address_of_the_host_itself_is_left_alone() {
-    testing::in_namespace(async |netlink, _| {
-        netlink.add_bridge("weft").await.unwrap();
+    in_namespace(async |netlink, _| {
+        let mut host = Host::start().await;
         netlink.add_bridge("eth0").await.unwrap();
         netlink.set_up("eth0").await.unwrap();
         let own = "192.0.2.7".parse().unwrap();
         netlink.add_address("eth0", own, 24).await.unwrap();
-        let reconciler = Reconciler::start(netlink.clone(), "weft");
-        reconciler.set(Instances::from([("out".to_owned(), instance(true))]));
-        until("refused", async || {
-            let trouble = reconciler.found("out").and_then(|found| found.trouble);
-            trouble.is_some_and(|why| why.contains("is this host's own address"))
-        })
-        .await;
+        set(&mut host, true).await;
+        assert!(says(&host, "is this host's own address"));
         let all = netlink.host_addresses().await.unwrap();
         let has = all.iter().find(|has| has.addr == own).unwrap();
         assert_eq!((has.prefix, has.valid), (24, None));
@@ -103,7 +88,7 @@ fn an_address_of_the_host_itself_is_left_alone() {
 
 #[test]
 fn neighbours_believe_an_announcement() {
-    testing::in_namespace(async |netlink, _| {
+    in_namespace(async |netlink, _| {
         netlink.add_veth("a", "b").await.unwrap();
         for link in ["a", "b"] {
             netlink.set_up(link).await.unwrap();

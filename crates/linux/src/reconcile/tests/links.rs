@@ -1,0 +1,269 @@
+//! Everything somebody can do to our links in a namespace of its own, and that it is well again after.
+
+use rtnetlink::packet_route::link::LinkFlags;
+use weft_desired::Subject;
+
+use super::*;
+use crate::bridge::{is_as, is_container_port, is_router_port};
+use crate::bridge_link;
+use crate::fdb::fdb_dump_extern;
+use crate::links::{group_at, group_of};
+
+/// Long enough for a repair that should not happen.
+const QUIET: Duration = Duration::from_secs(1);
+
+async fn exposed_host() -> Host {
+    let mut host = Host::start().await;
+    assert_eq!(host.expose(&["10.32.0.9/12"]).await, []);
+    host.kernel.place(NetworkKey::Default, FAR, AT_ROUTER);
+    well(&host, "the start").await;
+    host
+}
+
+/// Waits until the bridge, the TAP, a container's end if there is one, the address and the remote MAC are as desired.
+async fn well(host: &Host, after: &str) {
+    let netlink = host.kernel.netlink();
+    let config = Switch::new(&host.config, &NetworkKey::Default, &host.config.links).bridge;
+    let is_well = async || {
+        let (bridge, tap) = (netlink.link(BRIDGE).await?, netlink.link(TAP).await?);
+        let (index, end) = (bridge.header.index, netlink.find_link(END).await?);
+        let addresses = netlink.list_addresses(BRIDGE).await?;
+        Ok::<_, NetlinkError>(
+            is_as(&bridge, &config)
+                && !bridge.header.flags.contains(LinkFlags::Noarp)
+                && is_router_port(&tap, index)
+                && end.is_none_or(|end| is_container_port(&end, index, 1376))
+                && addresses.contains(&([10, 32, 0, 9].into(), 12))
+                && fdb_dump_extern(&netlink, TAP).await? == [FAR]
+                && !netlink.exists("stray").await?
+                && host.trouble(Part::Links).is_empty(),
+        )
+    };
+    until(after, async || is_well().await.unwrap_or(false)).await;
+}
+
+#[test]
+fn whatever_is_done_to_our_links_is_put_right() {
+    in_namespace(async |netlink, _| {
+        let host = exposed_host().await;
+        netlink.add_veth(END, "inside").await.unwrap();
+        netlink.set_master(END, BRIDGE).await.unwrap();
+        netlink.set_up(END).await.unwrap();
+        until("marked", async || group_at(&netlink.link(END).await.unwrap()) == group_of(BRIDGE)).await;
+        let index = netlink.link_index(BRIDGE).await.unwrap();
+        for line in [
+            "ip link del weft",
+            "ip link set weft down",
+            "ip link set weft address 02:00:00:00:00:01 mtu 1400 type bridge stp_state 1",
+            "ip addr flush dev weft",
+            "ip addr del 10.32.0.9/12 dev weft; ip addr add 10.32.0.9/24 dev weft",
+            "ip link set weft down; ip link set weft name stray",
+            "ip link set weft-tap nomaster",
+            "ip link set weft-tap down",
+            "ip link set weft-tap type bridge_slave learning on isolated off",
+            "ip link set weftpl1 type bridge_slave isolated on",
+            "ip link set weftpl1 type bridge_slave state 0",
+            "ip link set weft-tap type bridge_slave state 4",
+            "ip link set weftpl1 type bridge_slave learning off flood off mcast_flood off bcast_flood off",
+            "ip link set weftpl1 mtu 600",
+            "ip link set weft arp off",
+            "ip link set weftpl1 nomaster",
+            "ip link set weftpl1 down",
+            "ip link set weftpl1 down; ip link set weftpl1 name stray",
+            "ip link add other type bridge; ip link set weftpl1 master other; ip link set weft-tap master other",
+        ] {
+            sh(line);
+            well(&host, line).await;
+            // Sockets that are bound to the bridge, by its number, go on hearing.
+            assert_eq!(netlink.link_index(BRIDGE).await.unwrap(), index, "{line}");
+            assert!(netlink.exists(END).await.unwrap(), "{line}");
+        }
+    });
+}
+
+#[test]
+fn the_hosts_addresses_lead_to_their_subnets_again() {
+    in_namespace(async |_, _| {
+        let mut host = Host::start().await;
+        assert_eq!(host.expose(&["10.32.0.9/12", "fd00::9/64", "10.99.0.1/32"]).await, []);
+        let routes = || sh("ip -4 route show dev weft proto kernel; ip -6 route show dev weft proto kernel");
+        let before = routes();
+        assert!(
+            before.contains("10.32.0.0/12") && before.contains("fd00::/64"),
+            "{before}"
+        );
+        for flush in [
+            "ip route flush dev weft",
+            "ip -6 route flush dev weft",
+            "ip route del 10.32.0.0/12; ip -6 route del fd00::/64",
+            "echo 1 >/proc/sys/net/ipv6/conf/all/disable_ipv6",
+        ] {
+            sh(flush);
+            until(flush, async || routes() == before).await;
+        }
+    });
+}
+
+#[test]
+fn a_bridge_has_a_link_local_address_as_long_as_it_has_another_of_ipv6() {
+    in_namespace(async |netlink, _| {
+        let _host = exposed_host().await;
+        let own = "fe80::7801:2ff:fe03:405";
+        for (line, expected) in [
+            ("ip addr add fd00::9/64 dev weft", &[own][..]),
+            ("ip -6 addr flush dev weft scope link", &[own]),
+            (
+                "ip addr add fe80::1/64 dev weft; ip addr del fd00::9/64 dev weft",
+                &["fe80::1"],
+            ),
+        ] {
+            sh(line);
+            let link_local = async || {
+                let all = netlink.host_addresses().await.unwrap().into_iter();
+                let all = all.map(|has| has.addr.to_string());
+                all.filter(|addr| addr.starts_with("fe80"))
+                    .collect::<Vec<_>>()
+            };
+            until(line, async || link_local().await == expected).await;
+        }
+    });
+}
+
+#[test]
+fn what_cannot_be_put_right_is_said_until_it_is_well() {
+    in_namespace(async |netlink, _| {
+        let mut host = exposed_host().await;
+        host.tap = None;
+        netlink.del_link(TAP).await.unwrap();
+        until("said", async || host.trouble(Part::Links).iter().any(|it| it.why.contains(TAP))).await;
+        let _tap = Tap::attach(TAP).unwrap();
+        well(&host, "the TAP is there again").await;
+    });
+}
+
+#[test]
+fn what_weft_has_no_need_of_is_left_as_it_is() {
+    in_namespace(async |netlink, _| {
+        let host = exposed_host().await;
+        let theirs = [192, 0, 2, 1].into();
+        netlink.add_address(BRIDGE, theirs, 24).await.unwrap();
+        netlink.add_veth("theirs", "far").await.unwrap();
+        netlink.set_master("theirs", BRIDGE).await.unwrap();
+        netlink.set_down(BRIDGE).await.unwrap();
+        well(&host, "the bridge was down").await;
+        let has = netlink.list_addresses(BRIDGE).await.unwrap();
+        assert!(has.contains(&(theirs, 24)), "{has:?}");
+        let port = netlink.link("theirs").await.unwrap();
+        assert_eq!(group_at(&port), 0);
+        // Nothing is brought back that nobody wants any more.
+        drop(host);
+        sleep(QUIET).await;
+        netlink.del_link(BRIDGE).await.unwrap();
+        sleep(QUIET).await;
+        assert!(!netlink.exists(BRIDGE).await.unwrap());
+    });
+}
+
+/// The kernel gives a link that comes from another namespace the number it had there, if that is free.
+#[test]
+fn a_link_with_the_number_of_a_deleted_one_keeps_its_name() {
+    in_namespace(async |netlink, _| {
+        let host = exposed_host().await;
+        let index = netlink.link(BRIDGE).await.unwrap().header.index;
+        netlink.del_link(BRIDGE).await.unwrap();
+        let other = netlink.add_bridge_again("other", Some(index));
+        other.await.unwrap();
+        well(&host, "another link with its number").await;
+        assert!(netlink.exists("other").await.unwrap());
+    });
+}
+
+#[test]
+fn bridges_that_were_joined_stay_so_until_they_are_parted() {
+    in_namespace(async |netlink, _| {
+        let host = exposed_host().await;
+        let list = host.config.bridge_links.clone();
+        netlink.add_bridge("docker0").await.unwrap();
+        bridge_link::join(&netlink, &list, (BRIDGE, "docker0"))
+            .await
+            .unwrap();
+        for harm in [
+            "ip link del weftjndocker0",
+            "ip link set weftjfdocker0 down",
+            "ip link del docker0; ip link add docker0 type bridge",
+        ] {
+            sh(harm);
+            let is_up_at = |end, bridge| sh(&format!("ip -o link show up master {bridge}")).contains(end);
+            until(harm, async || is_up_at("weftjndocker0@", BRIDGE) && is_up_at("weftjfdocker0@", "docker0")).await;
+        }
+        assert!(bridge_link::part(&netlink, &list, "docker0").await.unwrap());
+        sleep(QUIET).await;
+        assert!(netlink.list_ports("docker0").await.unwrap().is_empty());
+    });
+}
+
+#[test]
+fn an_exposed_address_comes_and_goes_unless_it_shadows_a_route() {
+    in_namespace(async |netlink, _| {
+        let mut host = exposed_host().await;
+        sh("ip link add eth0 up type bridge; ip addr add 192.0.2.1/24 dev eth0");
+        let refused = host.expose(&["10.32.0.9/12", "192.0.2.9/24"]).await;
+        assert_eq!(refused[0].subject, Subject::Exposed);
+        assert!(refused[0].why.contains("own network 192.0.2.0/24 through eth0"), "{refused:?}");
+        assert_eq!(netlink.list_addresses(BRIDGE).await.unwrap().len(), 1);
+        assert_eq!(host.expose(&["10.32.0.9/16"]).await, []);
+        let changed = ([10, 32, 0, 9].into(), 16);
+        assert_eq!(netlink.list_addresses(BRIDGE).await.unwrap(), [changed]);
+        let reported = host.last(|report| {
+            let Report::Addresses(all) = report else { return None };
+            Some(all.contains(&Cidr::of(changed.0, changed.1)))
+        });
+        assert_eq!(reported, Some(true));
+        assert_eq!(host.expose(&[]).await, []);
+        assert_eq!(netlink.list_addresses(BRIDGE).await.unwrap(), []);
+    });
+}
+
+#[test]
+fn a_network_takes_the_first_free_names_and_gets_the_macs_placed_before() {
+    in_namespace(async |netlink, _| {
+        let mut host = Host::start().await;
+        let key: NetworkKey = "name:blue".parse().unwrap();
+        let names = ["weft-1", "weft-2"].map(|bridge| LinkNames {
+            bridge: bridge.to_owned(),
+            tap: format!("{bridge}t"),
+        });
+        netlink.add_bridge("weft-1").await.unwrap();
+        host.kernel.place(key.clone(), FAR, AT_ROUTER);
+        let mut links = weft_desired::Links::default();
+        links.networks.insert(key.clone(), names.to_vec());
+        assert_eq!(host.apply(Part::Links, |all| all.links.set(links)).await, []);
+        let up = Report::Network(key.clone(), Ok(names[1].clone()));
+        assert!(host.reports.lock().unwrap().contains(&up));
+        assert!(host.kernel.taps().keys().eq([&key]));
+        until("placed", async || fdb_dump_extern(&netlink, "weft-2t").await.unwrap() == [FAR]).await;
+        host.kernel.find_ports(vec![(key.clone(), FAR)]);
+        let answer = Report::Learned(key, FAR, None);
+        until("answered", async || host.reports.lock().unwrap().contains(&answer)).await;
+
+        let none = weft_desired::Links::default();
+        assert_eq!(host.apply(Part::Links, |all| all.links.set(none)).await, []);
+        assert!(host.kernel.taps().is_empty());
+        assert_eq!(netlink.list_links("weft-").await.unwrap(), ["weft-1", TAP]);
+    });
+}
+
+#[test]
+fn entries_of_an_earlier_run_stay_for_a_while_and_flushed_ones_come_back() {
+    in_namespace(async |netlink, _| {
+        drop(exposed_host().await);
+        let (host, begun) = (Host::start().await, Instant::now());
+        let other = MacAddr::from_bytes([2, 0, 0, 0, 0, 8]);
+        host.kernel.place(NetworkKey::Default, other, AT_ROUTER);
+        let has = async |macs: &[MacAddr]| fdb_dump_extern(&netlink, TAP).await.unwrap() == macs;
+        until("both", async || has(&[FAR, other]).await).await;
+        crate::fdb::fdb_del(&netlink, other, TAP).await.unwrap();
+        until("only the confirmed one", async || has(&[other]).await).await;
+        assert!(begun.elapsed() > Duration::from_secs(5));
+    });
+}

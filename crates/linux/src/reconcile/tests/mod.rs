@@ -1,0 +1,159 @@
+//! The driver as a whole, each test in a network namespace of its own.
+
+mod containers;
+mod fast_datapath;
+mod filter;
+mod gateways;
+mod links;
+mod tables;
+
+use std::process::{Child, Command};
+use std::sync::Mutex;
+
+use tokio::time::{Instant, sleep};
+use weft_desired::{Applied, GatewayStatus, Ports, Trouble};
+
+use super::*;
+use crate::netns::NetNs;
+use crate::testing::in_namespace;
+
+const BRIDGE: &str = "weft";
+const TAP: &str = "weft-tap";
+const END: &str = "weftpl1";
+const FAR: MacAddr = MacAddr::from_bytes([0x02, 0, 0, 0, 0, 7]);
+const AT_ROUTER: Placement = Placement::Router { is_pinned: false, may_adopt: true };
+
+/// A driver, with the peer's side played by the test.
+struct Host {
+    kernel: Kernel,
+    tap: Option<Tap>,
+    desired: Desired,
+    config: KernelConfig,
+    reports: Arc<Mutex<Vec<Report>>>,
+    _folder: tempfile::TempDir,
+}
+
+impl Host {
+    /// Starts one whose links are maintained.
+    async fn start() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let config = KernelConfig {
+            links: LinkNames { bridge: BRIDGE.to_owned(), tap: TAP.to_owned() },
+            mac: MacAddr::from_bytes([0x7a, 1, 2, 3, 4, 5]),
+            mtu: 1376,
+            tap_queues: NonZeroUsize::MIN,
+            vxlan: "weft-vx".to_owned(),
+            vxlan_port: 6784,
+            port_prefix: "weftpl",
+            bridge_links: folder.path().join("joined"),
+        };
+        let mut started = Kernel::start(config.clone()).await.unwrap();
+        let reports = Arc::<Mutex<Vec<_>>>::default();
+        let seen = reports.clone();
+        tokio::spawn(async move {
+            while let Some(report) = started.reports.recv().await {
+                seen.lock().unwrap().push(report);
+            }
+        });
+        let mut host = Self {
+            kernel: started.kernel,
+            tap: Some(started.tap),
+            desired: Desired::default(),
+            config,
+            reports,
+            _folder: folder,
+        };
+        assert_eq!(host.expose(&[]).await, []);
+        host
+    }
+
+    /// Changes the desired state, and returns the trouble with which the part is applied.
+    async fn apply(&mut self, part: Part, change: impl FnOnce(&mut Desired)) -> Vec<Trouble> {
+        change(&mut self.desired);
+        self.kernel.set(&self.desired);
+        let is_applied = |applied: Applied| applied.version == self.desired.version(part);
+        until("applied", async || self.applied(part).is_some_and(is_applied)).await;
+        self.trouble(part)
+    }
+
+    async fn expose(&mut self, cidrs: &[&str]) -> Vec<Trouble> {
+        let links = weft_desired::Links {
+            exposed: cidrs.iter().map(|cidr| cidr.parse().unwrap()).collect(),
+            networks: self.desired.links.networks.clone(),
+        };
+        self.apply(Part::Links, |all| all.links.set(links)).await
+    }
+
+    /// The last report of a kind.
+    fn last<T>(&self, pick: impl Fn(&Report) -> Option<T>) -> Option<T> {
+        self.reports.lock().unwrap().iter().rev().find_map(pick)
+    }
+
+    fn applied(&self, part: Part) -> Option<Applied> {
+        self.last(|report| {
+            let Report::Applied(applied) = report else { return None };
+            (applied.part == part).then(|| applied.clone())
+        })
+    }
+
+    fn trouble(&self, part: Part) -> Vec<Trouble> {
+        self.applied(part).unwrap().trouble
+    }
+
+    fn ports(&self) -> Ports {
+        let ports = self.last(|report| {
+            let Report::Ports(ports) = report else { return None };
+            Some(ports.clone())
+        });
+        ports.unwrap()
+    }
+
+    fn gateway(&self, name: &str) -> Option<GatewayStatus> {
+        self.last(|report| {
+            let Report::Gateways(all) = report else { return None };
+            all.get(name).cloned()
+        })
+    }
+}
+
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !holds().await {
+        assert!(Instant::now() < deadline, "not in time: {what}");
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Runs a line that must succeed, and returns what it printed.
+fn sh(line: &str) -> String {
+    let output = Command::new("sh").args(["-ec", line]).output().unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// A network namespace with a process in it, by which it is found. It ends with the test, whatever becomes of that.
+struct Guest {
+    ns: NetNs,
+    process: Child,
+}
+
+impl Guest {
+    fn new() -> Self {
+        let ns = NetNs::create().unwrap();
+        let process = run_in(&ns, || Command::new("sleep").arg("300").spawn());
+        Self { process: process.unwrap().unwrap(), ns }
+    }
+
+    /// What a line prints in there, whether or not it succeeds.
+    fn sh(&self, line: &str) -> String {
+        let done = run_in(&self.ns, || Command::new("sh").args(["-ec", line]).output());
+        String::from_utf8(done.unwrap().unwrap().stdout).unwrap()
+    }
+}
+
+impl Drop for Guest {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}

@@ -1,0 +1,71 @@
+//! A table of the host follows its versions, comes back, and waits for a new run to catch up.
+
+use weft_desired::ServiceRules;
+use weft_desired::policy::Container;
+
+use super::*;
+
+/// One service at this port, with one backend.
+pub(super) fn services(port: u16, is_complete: bool) -> ServiceRules {
+    let spec = serde_json::json!({
+        "name": "web",
+        "labels": {"app": "web"},
+        "addresses": ["10.32.0.100/12"],
+        "ports": [{"protocol": "tcp", "port": port, "target": 8080}],
+    });
+    let service = service::Service::new(serde_json::from_value(spec).unwrap());
+    let backend = Container {
+        labels: Some([("app".to_owned(), "web".to_owned())].into()),
+        addresses: vec![[10, 32, 0, 5].into()],
+        ..Container::default()
+    };
+    ServiceRules {
+        services: vec![Arc::new(service.unwrap())],
+        reached: vec![Arc::new(backend)],
+        lost: Vec::new(),
+        is_complete,
+    }
+}
+
+fn has(port: u16) -> bool {
+    sh("nft list ruleset").contains(&format!("dport {port}"))
+}
+
+async fn set(host: &mut Host, rules: ServiceRules) {
+    assert_eq!(host.apply(Part::Services, |all| all.services.set(rules)).await, []);
+}
+
+#[test]
+fn what_is_desired_is_there_and_comes_back() {
+    in_namespace(async |_, _| {
+        let mut host = Host::start().await;
+        for port in [81, 82] {
+            set(&mut host, services(port, false)).await;
+            assert!(has(port) && !has(port - 1));
+        }
+        for harm in ["delete", "flush"] {
+            sh(&format!("nft {harm} table {}", service::TABLE));
+            until(harm, async || has(82)).await;
+        }
+        set(&mut host, ServiceRules::default()).await;
+        assert_eq!(sh("nft list ruleset"), "");
+    });
+}
+
+#[test]
+fn the_table_of_an_earlier_run_stays_until_the_new_one_has_caught_up() {
+    in_namespace(async |_, _| {
+        set(&mut Host::start().await, services(81, true)).await;
+        let mut host = Host::start().await;
+        host.desired.services.set(services(82, false));
+        host.kernel.set(&host.desired);
+        sleep(Duration::from_millis(500)).await;
+        assert!(has(81));
+        assert_eq!(host.applied(Part::Services), None);
+        set(&mut host, services(82, true)).await;
+        assert!(has(82) && !has(81));
+        drop(host);
+        remove_tables().unwrap();
+        assert_eq!(sh("nft list ruleset"), "");
+    });
+}
