@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
+use weft_desired::nft::Value;
 use weft_desired::tables::vxlan_guard::{self, Check, Variant};
 use weft_desired::{self as desired, Report, Versioned};
 use weft_wire::Network;
@@ -154,7 +155,12 @@ impl FastDatapath {
             return Err(format!("{name} differs from the requested configuration").into());
         }
         let elements = nftables::elements(vxlan_guard::TABLE, vxlan_guard::ADMITTED);
-        let mut hosts = vxlan_guard::admitted(&elements.unwrap_or_default());
+        let mut hosts = BTreeSet::new();
+        for element in elements.unwrap_or_default() {
+            if let [Value::Addr(IpAddr::V4(host))] = element.key[..] {
+                hosts.insert(host);
+            }
+        }
         if hosts.is_empty() {
             // The guard was removed. Infer the hosts that it admitted from where frames were sent.
             let entries = vxlan::entries(&self.netlink, name).await?;

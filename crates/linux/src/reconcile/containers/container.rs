@@ -1,6 +1,5 @@
 //! One interface of a container: what is known of it, and what is done on a visit to its namespace.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -228,12 +227,11 @@ impl Container {
             return Ok(());
         }
         self.writer.sync_shared(services.table.as_ref(), batches)?;
-        let before = self.written.replace(services.clone());
-        // Otherwise a client with a fixed source port would keep sending to a backend that is gone.
-        let no_marks = BTreeSet::new();
-        let before = before.as_ref().map_or(&no_marks, |before| &before.marks);
-        for mark in before.difference(&services.marks) {
-            nftables::forget_flows(*mark);
+        if let Some(before) = self.written.replace(services.clone()) {
+            // Otherwise a client with a fixed source port would keep sending to a backend that is gone.
+            for mark in before.marks.difference(&services.marks) {
+                nftables::forget_flows(*mark);
+            }
         }
         Ok(())
     }

@@ -250,19 +250,17 @@ impl Containers {
 
     /// Finds the namespaces to visit that are not known, or not where they were.
     async fn locate(&mut self, visits: &BTreeMap<String, Visit>) {
-        let mut ids = BTreeSet::new();
+        let mut is_needed = false;
         for (name, container) in &mut self.known {
             if visits.contains_key(name) && container.location.as_ref().and_then(Location::open).is_none() {
-                container.location = None;
+                (container.location, is_needed) = (None, true);
                 // The kernel does not announce that the other end has moved.
                 self.cache.invalidate(container.port.index);
             }
         }
-        let unknown = |container: &&Container| container.location.is_none();
-        if visits.keys().filter_map(|name| self.known.get(name)).any(|c| unknown(&c)) {
-            // One search finds all that are not known yet.
-            ids.extend(self.known.values().filter(unknown).filter_map(Container::namespace_id));
-        }
+        // One search finds all that are not known yet.
+        let unknown = self.known.values().filter(|container| is_needed && container.location.is_none());
+        let ids: BTreeSet<i32> = unknown.filter_map(Container::namespace_id).collect();
         if ids.is_empty() {
             return;
         }

@@ -17,7 +17,7 @@ pub(super) fn services(port: u16, is_complete: bool) -> ServiceRules {
     let backend = Container {
         labels: Some([("app".to_owned(), "web".to_owned())].into()),
         addresses: vec![[10, 32, 0, 5].into()],
-        ..Container::default()
+        port: None,
     };
     ServiceRules {
         services: vec![Arc::new(service.unwrap())],
