@@ -20,8 +20,8 @@ use super::binding::{plan_interface, register_binding};
 use super::error::AttachError;
 use super::ifname::{IFNAME, host_ifname, is_ifname};
 use crate::AddressSpec;
+use crate::attach::obtain::Obtained;
 use crate::calls::{add_name, own_names, remove_names};
-use crate::obtain::Obtained;
 
 /// A subnet and its next hop.
 pub(crate) type Route = ((IpAddr, u8), IpAddr);
@@ -140,6 +140,10 @@ impl<'a> Attachment<'a> {
         let mut added = self.obtained.fresh();
         added.retain(|cidr| !has.contains(&cidr.addr()));
         let binding = self.binding(mac, &spec.host_ifname, has);
+        // The router would refuse the binding, and an interface without one escapes its policies.
+        if binding.addresses.len() > Bind::MAX_ADDRESSES {
+            return Err(AttachError::TooManyAddresses(binding.addresses.len()));
+        }
         self.forget_former_names().await;
         self.announce(&binding).await?;
         let attached = weft_linux::attach::attach(self.wanted.ns, &spec).await;

@@ -1,0 +1,107 @@
+//! Keeps the router's list of Docker's networks correct.
+//!
+//! The plugin notifies the router when Docker creates or removes a network. If either was down or lost its state, the
+//! list is wrong: networks unknown to the router are then registered again, and those that Docker lacks are withdrawn.
+//! Docker lists a new network only after a delay, so a network is withdrawn only after it is missing in two checks a
+//! minute apart.
+
+use std::collections::BTreeSet;
+
+use tracing::{info, warn};
+use weft_api::types::{self, JoinNetwork};
+use weft_api::{Cidr, Client, ContainerId};
+
+use super::network_options::{NetworkOptions, USER_PREFIX, user};
+use super::{PluginError, Role, is_our_driver};
+use crate::docker_client::Docker;
+use crate::docker_client::model::Network;
+
+/// Compares; `missing` is what Docker did not have the last time, and the answer what it does not have now.
+pub(super) async fn look(
+    docker: &Docker,
+    router: &Client,
+    missing: &BTreeSet<ContainerId>,
+) -> anyhow::Result<BTreeSet<ContainerId>> {
+    let known = router.network_users().await?;
+    let default = router.network().await?;
+    let mut there = BTreeSet::new();
+    let mut networks = docker.networks(is_our_driver).await?;
+    // Swarm networks, which a manager lists wherever they are, are handled by the managed plugin.
+    networks.retain(|network| network.scope != "swarm");
+    for network in networks {
+        let Ok(id) = user(&network.id, Role::Host) else {
+            continue;
+        };
+        if !known.contains(&id) {
+            match register_network(router, &network, &id, &default).await {
+                Ok(()) => {
+                    info!(network = %id, "a Docker network was registered with the router again")
+                }
+                Err(error) => warn!(network = %id, %error, "cannot register a Docker network"),
+            }
+        }
+        there.insert(id);
+    }
+    let gone = known.into_iter();
+    let gone = gone.filter(|id| id.as_str().starts_with(USER_PREFIX) && !there.contains(id));
+    let mut left = BTreeSet::new();
+    for id in gone {
+        if !missing.contains(&id) {
+            left.insert(id);
+            continue;
+        }
+        info!(network = %id, "the Docker network no longer exists");
+        for used in router.networks_of(&id).await? {
+            router.leave_network(&used.network.key, &id).await?;
+        }
+    }
+    Ok(left)
+}
+
+async fn register_network(
+    router: &Client,
+    network: &Network,
+    id: &ContainerId,
+    default: &types::Network,
+) -> Result<(), PluginError> {
+    let options = network.options.iter();
+    let options = NetworkOptions::read(options.map(|(name, value)| (&**name, &**value)))?;
+    let subnets = network.ipam.config.iter();
+    let subnets = subnets.filter_map(|config| config.subnet.as_deref()?.parse::<Cidr>().ok());
+    // As dockerd told of them when it made the network: those of IPv4 first.
+    let first = subnets.min_by_key(|subnet| subnet.addr().is_ipv6());
+    let key = options.key(first, default)?;
+    let multicast = options.multicast;
+    router
+        .join_network(&key, id, &JoinNetwork { multicast })
+        .await?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{FakeDocker, FakeRouter};
+
+    #[tokio::test]
+    async fn the_router_hears_of_networks_that_it_does_not_know_but_of_none_of_a_swarm() {
+        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let network = |id: &str, scope: &str, subnet: &str| {
+            json!({ "Id": id, "Name": id, "Driver": "weft", "Scope": scope,
+                "IPAM": { "Config": [{ "Subnet": subnet }] } })
+        };
+        docker.contents().networks = vec![
+            network("a", "local", "10.50.0.0/16"),
+            network("b", "swarm", "10.60.0.0/16"),
+        ];
+        let missing = look(&docker.open().await, &router.client, &BTreeSet::new()).await;
+        assert!(missing.unwrap().is_empty());
+        let users = router.books().users.clone();
+        let known: Vec<_> = { users.keys() }
+            .map(|(user, key)| format!("{user} {key}"))
+            .collect();
+        assert_eq!(known, ["docker-network:a subnet:10.50.0.0/16"]);
+    }
+}
