@@ -1,5 +1,7 @@
 //! The rules in the host's packet filter come back, and those of an exposed host come and go.
 
+use std::net::UdpSocket;
+
 use weft_desired::{Exposed, HostFilter, Masqueraded};
 
 use super::*;
@@ -15,6 +17,14 @@ async fn set(host: &mut Host, exposed: Option<Exposed>) {
         ..HostFilter::default()
     };
     assert_eq!(host.apply(Part::Filter, |all| all.filter.set(filter)).await, []);
+}
+
+fn exposed(cidr: &str) -> Exposed {
+    Exposed {
+        bridge: BRIDGE.to_owned(),
+        control_port: 6783,
+        masqueraded: vec![Masqueraded { cidr: cidr.parse().unwrap(), is_gateway: false }],
+    }
 }
 
 async fn filtering_host() -> Host {
@@ -74,12 +84,9 @@ fn the_rules_of_an_exposed_host_come_back_and_go() {
         sh("iptables-nft -P FORWARD DROP");
         let mut host = filtering_host().await;
         let hidden = sh("nft -s list ruleset");
-        let exposed = Exposed {
-            bridge: BRIDGE.to_owned(),
-            control_port: 6783,
-            masqueraded: vec![Masqueraded { cidr: "10.32.0.9/12".parse().unwrap(), is_gateway: false }],
-        };
-        set(&mut host, Some(exposed)).await;
+        set(&mut host, Some(exposed("10.99.0.1/16"))).await;
+        set(&mut host, Some(exposed("10.32.0.9/12"))).await;
+        assert!(!sh("nft list ruleset").contains("10.99"));
         assert!(sh("iptables-nft -S FORWARD").contains("FORWARD -o weft"));
         assert!(sh("nft list table inet weft_expose").contains("masquerade"));
         assert_eq!(sh("sysctl -n net.ipv4.ip_forward"), "1\n");
@@ -87,5 +94,36 @@ fn the_rules_of_an_exposed_host_come_back_and_go() {
         until("back", async || sh("nft list ruleset").contains("masquerade")).await;
         set(&mut host, None).await;
         assert_eq!(sh("nft -s list ruleset"), hidden);
+    });
+}
+
+/// world (192.0.2.2) — host (192.0.2.1, 10.32.0.1) — container (10.32.0.2, no default route).
+#[test]
+fn an_exposed_host_forwards_under_its_own_address() {
+    in_namespace(async |netlink, _| {
+        let mut host = Host::start().await;
+        let (world, container) = (Guest::new(), Guest::new());
+        for (link, guest, addr) in [("eth0", &world, "192.0.2.2/24"), (END, &container, "10.32.0.2/12")] {
+            netlink.add_veth(link, "far").await.unwrap();
+            netlink.set_ns("far", &guest.ns).await.unwrap();
+            guest.sh(&format!("ip addr add {addr} dev far; ip link set far up"));
+        }
+        sh("ip addr add 192.0.2.1/24 dev eth0; ip link set eth0 up; ip link set weftpl1 master weft up");
+        world.sh("ip route add 10.32.0.0/12 via 192.0.2.1");
+        assert_eq!(host.expose(&["10.32.0.1/12"]).await, []);
+        set(&mut host, Some(exposed("10.32.0.1/12"))).await;
+        let bind = |guest: &Guest, addr: &str| {
+            let socket = run_in(&guest.ns, || UdpSocket::bind(addr)).unwrap().unwrap();
+            socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+            socket
+        };
+        let (server, client) = (bind(&container, "10.32.0.2:7000"), bind(&world, "192.0.2.2:7000"));
+        client.send_to(b"there", "10.32.0.2:7000").unwrap();
+        let mut buf = [0; 16];
+        let (_, from) = server.recv_from(&mut buf).unwrap();
+        assert_eq!(from.ip(), Ipv4Addr::new(10, 32, 0, 1));
+        server.send_to(b"back", from).unwrap();
+        let (len, _) = client.recv_from(&mut buf).unwrap();
+        assert_eq!(&buf[..len], b"back");
     });
 }
