@@ -227,7 +227,7 @@ mod tests {
             is_deferred: &is_deferred,
         };
         let (sender, mut received) = mpsc::channel(16);
-        let (specs, watched) = watch::channel(Versioned::default());
+        let (specs, watched) = watch::channel(Versioned::<Option<&str>>::default());
         let at = |second| sleep_until(start + Duration::from_secs(second));
         let events = async {
             let specs = specs;

@@ -51,7 +51,7 @@ use driver::{Reconcile, Reports, drive};
 use fast_datapath::FastDatapath;
 use filter::Filter;
 use gateways::Gateways;
-use links::{Links, Switch};
+use links::{Links, Switch, Switches};
 use macs::{FdbQueue, Macs};
 use ranges::Ranges;
 use tables::HostTable;
@@ -164,7 +164,7 @@ impl Kernel {
 
     async fn start_parts(config: Arc<KernelConfig>, netlink: Netlink, reports: Reports) -> Result<Self, StartError> {
         let (publish_taps, taps) = watch::channel(Taps::new());
-        let (publish_switches, switches) = watch::channel(Versioned::default());
+        let (publish_switches, switches) = watch::channel(Versioned::<Switches>::default());
         let (publish_device, device) = watch::channel(Versioned::default());
         let (stop, stopped) = oneshot::channel();
         let mut kernel = Self {

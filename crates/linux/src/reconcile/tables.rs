@@ -102,7 +102,7 @@ impl<R: Rules> Reconcile for HostTable<R> {
     }
 
     fn describe(&self, why: &str) -> String {
-        format!("the nftables table {} is not up to date: {why}", R::TABLE)
+        format!("rules are not up to date: {why}")
     }
 }
 
