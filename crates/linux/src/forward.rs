@@ -33,7 +33,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::process::{Command, Output};
 
-use crate::nft::first_line;
 pub use error::ForwardError;
 pub(crate) use reverse_path::check as check_reverse_path;
 use xtables::{Family, Kind};
@@ -175,6 +174,16 @@ fn printed(tool: &str, output: &Output) -> Result<String, ForwardError> {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         false => Err(refused(tool, &first_line(&output.stderr))),
     }
+}
+
+/// The first line of a tool's error output; the rest is rarely useful.
+fn first_line(stderr: &[u8]) -> String {
+    let text = String::from_utf8_lossy(stderr);
+    text.lines()
+        .next()
+        .unwrap_or("nothing said")
+        .trim()
+        .to_owned()
 }
 
 fn refused(tool: &str, said: &impl ToString) -> ForwardError {

@@ -17,6 +17,7 @@
 //! * [`forward`]: lets frames through the host's packet filter.
 //! * [`overlap`]: host routes that conflict with weft's addresses.
 //! * [`ownership`]: which links are weft's.
+//! * [`gateway_routes`]: a container's routes through gateways.
 //! * [`sandbox`]: processes in namespaces of their own, for `weft lab`.
 //! * [`busy_resources`]: waits for what an exiting router still holds.
 //! * [`executor`]: a thread's tokio runtime; [`files`]: deleting, replacing and locking files; [`process`]: `/proc`.
@@ -38,6 +39,7 @@ pub mod executor;
 pub mod fdb;
 pub mod files;
 pub mod forward;
+pub mod gateway_routes;
 pub mod host_lookup;
 mod link_local;
 mod links;
@@ -45,8 +47,6 @@ pub mod mounts;
 mod netlink;
 pub mod netns;
 mod netns_lookup;
-mod nfnetlink;
-mod nft;
 pub mod nftables;
 mod notices;
 pub mod overlap;

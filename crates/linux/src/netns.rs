@@ -104,19 +104,6 @@ pub fn run_in<T: Send>(ns: &NetNs, f: impl FnOnce() -> T + Send) -> io::Result<T
     on_thread(|| ns.enter().map(|()| f()))?
 }
 
-/// [`run_in`] for callers that must not block.
-///
-/// # Errors
-/// As [`run_in`].
-pub(crate) async fn run_in_background<T: Send + 'static>(
-    ns: &NetNs,
-    f: impl FnOnce() -> T + Send + 'static,
-) -> io::Result<T> {
-    let ns = ns.try_clone()?;
-    let done = tokio::task::spawn_blocking(move || run_in(&ns, f));
-    done.await.map_err(io::Error::other)?
-}
-
 fn on_thread<T: Send>(f: impl FnOnce() -> T + Send) -> io::Result<T> {
     /// Not generic, so that starting a thread is compiled once instead of for each caller.
     fn run(f: Box<dyn FnOnce() + Send + '_>) -> io::Result<()> {

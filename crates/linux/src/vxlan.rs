@@ -101,9 +101,14 @@ pub async fn is_there(netlink: &Netlink, config: &VxlanConfig) -> Result<bool, N
 }
 
 /// The index of the link with this name, if it is there and up.
-pub(crate) async fn index_if_up(netlink: &Netlink, name: &str) -> Result<Option<u32>, NetlinkError> {
+pub(crate) async fn index_if_up(
+    netlink: &Netlink,
+    name: &str,
+) -> Result<Option<u32>, NetlinkError> {
     let header = netlink.find_link(name).await?.map(|link| link.header);
-    Ok(header.filter(|it| it.flags.contains(LinkFlags::Up)).map(|it| it.index))
+    Ok(header
+        .filter(|it| it.flags.contains(LinkFlags::Up))
+        .map(|it| it.index))
 }
 
 /// Removes weft's VXLAN device. Succeeds if there is none, and leaves any other link of this name alone.

@@ -10,19 +10,28 @@ use crate::netns::NetNs;
 use crate::{Netlink, NetlinkError};
 
 /// The first few such interfaces in the namespace of `there` that are up and have an address. `host_ns` is that of `host`.
-pub(crate) async fn other_links(host: &Netlink, host_ns: &NetNs, there: &Netlink) -> Result<Vec<OtherLink>, NetlinkError> {
+pub(crate) async fn other_links(
+    host: &Netlink,
+    host_ns: &NetNs,
+    there: &Netlink,
+) -> Result<Vec<OtherLink>, NetlinkError> {
     let addresses = there.addresses_by_link().await?;
     let links = there.all_links().await?;
     let host_id = there.namespace_id(host_ns).await?;
     let mut found = Vec::new();
     for link in links.iter().filter(|link| leads_out(link)) {
-        let address = addresses.iter().find(|(index, _)| *index == link.header.index);
+        let address = addresses
+            .iter()
+            .find(|(index, _)| *index == link.header.index);
         let Some(&(_, (addr, prefix))) = address else {
             continue;
         };
         let ends_on_host = is_kind(link, &InfoKind::Veth) && peer_namespace_of(link) == host_id;
         let end = link_at(host, peer_of(link).filter(|_| ends_on_host)).await?;
-        if end.as_ref().is_some_and(|end| name_of(end).starts_with(OUR_PORTS)) {
+        if end
+            .as_ref()
+            .is_some_and(|end| name_of(end).starts_with(OUR_PORTS))
+        {
             continue;
         }
         let bridge = link_at(host, end.as_ref().and_then(master_of)).await?;

@@ -132,7 +132,8 @@ impl FastDatapath {
             published,
             device: None,
             listener: JoinSet::new(),
-            links: Notices::listen(SockProtocol::NetlinkRoute, RTMGRP_LINK as u32).unwrap_or_default(),
+            links: Notices::listen(SockProtocol::NetlinkRoute, RTMGRP_LINK as u32)
+                .unwrap_or_default(),
             guard: TableWriter::watching(vxlan_guard::TABLE),
             variant: None,
             is_in_use: false,
@@ -144,7 +145,10 @@ impl FastDatapath {
     /// Takes over what an earlier run left. An error says why it cannot stay.
     async fn adopt(&mut self, is_enabled: bool) -> Result<(), Box<dyn Error>> {
         let name = &self.config.name;
-        self.is_in_use = matches!(ownership::is_ours(&self.netlink, name).await, Ok(Some(true)));
+        self.is_in_use = matches!(
+            ownership::is_ours(&self.netlink, name).await,
+            Ok(Some(true))
+        );
         if !self.is_in_use {
             return Ok(());
         }
@@ -174,9 +178,11 @@ impl FastDatapath {
     async fn open(&mut self, admitted: BTreeSet<Ipv4Addr>) -> Result<(), Box<dyn Error>> {
         self.is_in_use = true;
         let guarded = self.write_guard(&admitted);
-        guarded.map_err(|error| format!("the VXLAN port cannot be closed to non-members: {error}"))?;
+        guarded
+            .map_err(|error| format!("the VXLAN port cannot be closed to non-members: {error}"))?;
         let index = vxlan::index_if_up(&self.netlink, &self.config.name).await?;
-        let is_intact = |device: &&mut Device| Some(device.index) == index && !self.listener.is_empty();
+        let is_intact =
+            |device: &&mut Device| Some(device.index) == index && !self.listener.is_empty();
         if let Some(device) = self.device.as_mut().filter(is_intact) {
             device.admitted = admitted;
             return Ok(());
@@ -196,12 +202,17 @@ impl FastDatapath {
 
     fn write_guard(&mut self, admitted: &BTreeSet<Ipv4Addr>) -> Result<(), nftables::Error> {
         let mut result = Ok(());
-        for variant in Variant::all().filter(|variant| self.variant.is_none_or(|known| known == *variant)).collect::<Vec<_>>() {
+        for variant in Variant::all()
+            .filter(|variant| self.variant.is_none_or(|known| known == *variant))
+            .collect::<Vec<_>>()
+        {
             let table = Arc::new(vxlan_guard::table(self.config.port, admitted, variant));
             match self.guard.sync(Some(&table)) {
                 Ok(synced) => {
                     if synced == Synced::Repaired {
-                        warn!("the firewall rules of the VXLAN port were removed: they are restored");
+                        warn!(
+                            "the firewall rules of the VXLAN port were removed: they are restored"
+                        );
                     }
                     if self.variant.replace(variant).is_none() && variant.check == Check::Address {
                         info!(

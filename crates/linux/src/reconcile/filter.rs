@@ -66,15 +66,21 @@ impl Reconcile for Filter {
         if spec.has_ipv6 {
             results.push(forward::check_reverse_path(&spec.bridges));
         }
-        let passing = results.into_iter().fold(Ok(Forwarding::NotFiltered), forward::both);
+        let passing = results
+            .into_iter()
+            .fold(Ok(Forwarding::NotFiltered), forward::both);
         if forward::both(exposing.clone(), passing.clone()) == Ok(Forwarding::NowAccepted) {
             info!("the host's packet filter lets frames pass");
         }
 
         let mut outcome = Outcome::of(passing.err());
-        outcome.trouble.extend(exposing.err().map(|why| trouble(Subject::Exposed, &why)));
+        outcome
+            .trouble
+            .extend(exposing.err().map(|why| trouble(Subject::Exposed, &why)));
         if spec.needs_bridge_netfilter && !Path::new("/proc/sys/net/bridge").exists() {
-            outcome.trouble.push(trouble(Subject::Host, &NO_BRIDGE_NETFILTER));
+            outcome
+                .trouble
+                .push(trouble(Subject::Host, &NO_BRIDGE_NETFILTER));
         }
         outcome
     }
@@ -103,15 +109,26 @@ impl Filter {
         });
         match sync(&mut self.expose, table) {
             // There is nothing to translate, and hardly ever a Docker bridge to keep apart.
-            Err(error) if error.is_unsupported() && exposed.is_some_and(|it| it.masqueraded.is_empty()) => Ok(Forwarding::NotFiltered),
-            synced => synced.map_err(|error| ForwardError::Exposed(format!("cannot masquerade: {error}"))),
+            Err(error)
+                if error.is_unsupported()
+                    && exposed.is_some_and(|it| it.masqueraded.is_empty()) =>
+            {
+                Ok(Forwarding::NotFiltered)
+            }
+            synced => {
+                synced.map_err(|error| ForwardError::Exposed(format!("cannot masquerade: {error}")))
+            }
         }
     }
 
     /// Prevents containers from becoming the host's IPv6 router.
-    fn block_router_advertisements(&mut self, spec: &HostFilter) -> Result<Forwarding, ForwardError> {
+    fn block_router_advertisements(
+        &mut self,
+        spec: &HostFilter,
+    ) -> Result<Forwarding, ForwardError> {
         let bridges = spec.bridges.iter().map(String::as_str);
-        let table = router_advertisements::table(bridges.filter(|name| routers::ignore(name).is_err()));
+        let table =
+            router_advertisements::table(bridges.filter(|name| routers::ignore(name).is_err()));
         sync(&mut self.routers, table).map_err(|error| ForwardError::Routers(error.to_string()))
     }
 }

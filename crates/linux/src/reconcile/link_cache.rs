@@ -40,7 +40,9 @@ impl LinkCache {
 
     /// Brings the copy up to date; returns whether that took a list of all links.
     pub(super) async fn refresh(&mut self, netlink: &Netlink) -> Result<bool, NetlinkError> {
-        let is_complete = self.notices.read(|notice| self.stale.extend(link_of(notice)));
+        let is_complete = self
+            .notices
+            .read(|notice| self.stale.extend(link_of(notice)));
         let stale = std::mem::take(&mut self.stale);
         // It stays unset after an error.
         let listed = self.listed.take().filter(|at| at.elapsed() < self.max_age);

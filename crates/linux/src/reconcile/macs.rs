@@ -188,7 +188,9 @@ impl Macs {
 
     fn mark(&mut self, key: Key) {
         let is_pinned = match self.placements.get(&key) {
-            Some(Placement::Router { is_pinned, .. } | Placement::Vxlan { is_pinned, .. }) => *is_pinned,
+            Some(Placement::Router { is_pinned, .. } | Placement::Vxlan { is_pinned, .. }) => {
+                *is_pinned
+            }
             Some(Placement::Learned) | None => false,
         };
         self.dirty.insert((!is_pinned, key));
@@ -215,14 +217,16 @@ impl Macs {
             }
             let until = Instant::now() + INHERITED_LIFETIME;
             let macs = self.vxlan.placed.iter();
-            self.leftovers.extend(macs.map(|mac| ((NetworkKey::Default, *mac), until)));
+            self.leftovers
+                .extend(macs.map(|mac| ((NetworkKey::Default, *mac), until)));
         }
         for (network, switch) in switches.iter() {
             let resets = before.get(network).map(|switch| switch.resets);
             if resets.is_none() {
                 let until = Instant::now() + LEFTOVER_LIFETIME;
                 let macs = fdb::fdb_dump_extern(&self.netlink, &switch.tap).await;
-                let macs = macs.inspect_err(|error| debug!(%error, "cannot read a bridge's entries"));
+                let macs =
+                    macs.inspect_err(|error| debug!(%error, "cannot read a bridge's entries"));
                 for mac in macs.unwrap_or_default() {
                     self.leftovers.insert((network.clone(), mac), until);
                 }
@@ -243,14 +247,20 @@ impl Macs {
         }
         let before = std::mem::replace(&mut vxlan.device, device.clone());
         let is_admitted = |host| device.iter().any(|device| device.admitted.contains(host));
-        let barred = vxlan.probed.iter().filter(|(_, (host, _))| !is_admitted(host));
+        let barred = vxlan
+            .probed
+            .iter()
+            .filter(|(_, (host, _))| !is_admitted(host));
         for mac in barred.map(|(mac, _)| *mac).collect::<Vec<_>>() {
             vxlan.probed.remove(&mac);
             if let Err(error) = vxlan.forget(&self.netlink, mac).await {
                 debug!(%mac, %error, "a MAC cannot be removed from the VXLAN");
             }
         }
-        if device.iter().all(|device| device.index != vxlan.inherited.0) {
+        if device
+            .iter()
+            .all(|device| device.index != vxlan.inherited.0)
+        {
             vxlan.inherited.1.clear();
         }
         let opened = |device: &Option<Device>| device.as_ref().map(|device| device.opened);
@@ -292,8 +302,12 @@ impl Macs {
         let placement = self.placements.get(key).copied();
         let at_router = match placement.unwrap_or(Placement::Learned) {
             Placement::Learned => fdb::fdb_del(netlink, *mac, &switch.tap).await,
-            Placement::Router { may_adopt: true, .. } if is_default && self.vxlan.inherited.1.contains(mac) => return Ok(()),
-            Placement::Router { is_pinned, .. } => direct(netlink, *mac, &switch.tap, is_pinned).await,
+            Placement::Router {
+                may_adopt: true, ..
+            } if is_default && self.vxlan.inherited.1.contains(mac) => return Ok(()),
+            Placement::Router { is_pinned, .. } => {
+                direct(netlink, *mac, &switch.tap, is_pinned).await
+            }
             Placement::Vxlan { to, is_pinned } => {
                 if is_default && self.vxlan.device.is_some() {
                     match self.vxlan.place(netlink, *mac, to, is_pinned).await {
@@ -316,7 +330,11 @@ impl Macs {
         let mut learned = BTreeMap::new();
         for (network, mac) in keys {
             let mut port = None;
-            if let Some(bridge) = self.switches.get(&network).map(|switch| &switch.bridge.name) {
+            if let Some(bridge) = self
+                .switches
+                .get(&network)
+                .map(|switch| &switch.bridge.name)
+            {
                 port = match fdb::fdb_find(&self.netlink, bridge, mac).await {
                     Ok(Some(Known::Learned(port) | Known::Kept(port))) => Some(port),
                     Err(error) if fdb::has_no_find(&error) => {
@@ -338,13 +356,20 @@ impl Vxlan {
     /// Notes what an earlier run placed.
     async fn inherit(&mut self, netlink: &Netlink) -> Result<(), NetlinkError> {
         if let Some(link) = netlink.find_link(&self.name).await?.filter(is_marked) {
-            self.placed.extend(fdb::fdb_dump_extern(netlink, &self.name).await?);
+            self.placed
+                .extend(fdb::fdb_dump_extern(netlink, &self.name).await?);
             self.inherited = (link.header.index, self.placed.clone());
         }
         Ok(())
     }
 
-    async fn place(&mut self, netlink: &Netlink, mac: MacAddr, to: Destination, is_pinned: bool) -> Result<(), NetlinkError> {
+    async fn place(
+        &mut self,
+        netlink: &Netlink,
+        mac: MacAddr,
+        to: Destination,
+        is_pinned: bool,
+    ) -> Result<(), NetlinkError> {
         vxlan::send_to(netlink, &self.name, mac, to).await?;
         self.placed.insert(mac);
         self.inherited.1.remove(&mac);
@@ -368,7 +393,13 @@ impl Vxlan {
         vxlan::forget(netlink, &self.name, mac).await
     }
 
-    async fn probe(&mut self, netlink: &Netlink, bridge: MacAddr, to: Destination, frame: &[u8]) -> io::Result<()> {
+    async fn probe(
+        &mut self,
+        netlink: &Netlink,
+        bridge: MacAddr,
+        to: Destination,
+        frame: &[u8],
+    ) -> io::Result<()> {
         let Some(device) = &*self.device else {
             return Ok(());
         };
@@ -383,7 +414,12 @@ impl Vxlan {
 }
 
 /// Has the bridge send a MAC's frames to a port. Unless it is pinned, one frame from a local container diverts them.
-async fn direct(netlink: &Netlink, mac: MacAddr, port: &str, is_pinned: bool) -> Result<(), NetlinkError> {
+async fn direct(
+    netlink: &Netlink,
+    mac: MacAddr,
+    port: &str,
+    is_pinned: bool,
+) -> Result<(), NetlinkError> {
     fdb::fdb_replace(netlink, mac, port).await?;
     if is_pinned {
         fdb::fdb_pin(netlink, mac, port).await?;

@@ -38,7 +38,9 @@ use tracing::{debug, warn};
 use weft_api::Cidr;
 use weft_desired::nft::TableId;
 use weft_desired::tables::{expose, router_advertisements, vxlan_guard};
-use weft_desired::{Desired, LinkNames, Part, Placement, Report, Versioned, gateway, policy, service};
+use weft_desired::{
+    Desired, LinkNames, Part, Placement, Report, Versioned, gateway, policy, service,
+};
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
 use crate::bridge::BridgeError;
@@ -150,7 +152,8 @@ impl Kernel {
         let default = Switch::new(&config, &NetworkKey::Default, &config.links);
         let tap = default.bring_up(&netlink, config.tap_queues).await?;
         let ports = netlink.list_links(config.port_prefix).await;
-        let ports = ports.inspect_err(|error| debug!(%error, "cannot list the containers' veth interfaces"));
+        let ports = ports
+            .inspect_err(|error| debug!(%error, "cannot list the containers' veth interfaces"));
         let addresses = links::host_addresses(&netlink).await.unwrap_or_default();
         let (sender, reports) = mpsc::channel(MAX_REPORTS);
         Ok(Started {
@@ -162,11 +165,15 @@ impl Kernel {
         })
     }
 
-    async fn start_parts(config: Arc<KernelConfig>, netlink: Netlink, reports: Reports) -> Result<Self, StartError> {
+    async fn start_parts(
+        config: Arc<KernelConfig>,
+        netlink: Netlink,
+        reports: Reports,
+    ) -> Result<Self, StartError> {
         let (publish_taps, taps) = watch::channel(Taps::new());
         let (publish_switches, switches) = watch::channel(Versioned::<Switches>::default());
         let (publish_device, device) = watch::channel(Versioned::default());
-        let (stop, stopped) = oneshot::channel();
+        let (stop, stopped) = oneshot::channel::<oneshot::Sender<()>>();
         let mut kernel = Self {
             netlink,
             reports,
@@ -177,35 +184,85 @@ impl Kernel {
         };
 
         let (shared, ranges) = (config.clone(), kernel.feed(|all| &all.ranges));
-        kernel.start_part(Part::Links, |all| &all.links, |netlink, reports| {
-            Links::new(shared, netlink, reports, ranges, publish_switches, publish_taps)
-        }).await?;
+        kernel
+            .start_part(
+                Part::Links,
+                |all| &all.links,
+                |netlink, reports| {
+                    Links::new(
+                        shared,
+                        netlink,
+                        reports,
+                        ranges,
+                        publish_switches,
+                        publish_taps,
+                    )
+                },
+            )
+            .await?;
         let (shared, bridges) = (config.clone(), switches.clone());
-        kernel.start_part(Part::Containers, |all| &all.containers, |netlink, reports| {
-            Containers::new(shared, netlink, reports, bridges)
-        }).await?;
+        kernel
+            .start_part(
+                Part::Containers,
+                |all| &all.containers,
+                |netlink, reports| Containers::new(shared, netlink, reports, bridges),
+            )
+            .await?;
         let bridge = config.links.bridge.clone();
-        kernel.start_part(Part::Gateways, |all| &all.gateways, |netlink, reports| Gateways::new(netlink, reports, bridge)).await?;
+        kernel
+            .start_part(
+                Part::Gateways,
+                |all| &all.gateways,
+                |netlink, reports| Gateways::new(netlink, reports, bridge),
+            )
+            .await?;
         let bridge = config.links.bridge.clone();
-        kernel.start_part(Part::Ranges, |all| &all.ranges, |netlink, _| Ranges { netlink, bridge }).await?;
-        kernel.start_part(Part::Filter, |all| &all.filter, |_, _| Filter::new()).await?;
-        kernel.start_part(Part::Policies, |all| &all.policies, |_, _| HostTable::new()).await?;
-        kernel.start_part(Part::Services, |all| &all.services, |_, _| HostTable::new()).await?;
-        kernel.start_part(Part::GatewayRules, |all| &all.gateway_rules, |_, _| HostTable::new()).await?;
+        kernel
+            .start_part(
+                Part::Ranges,
+                |all| &all.ranges,
+                |netlink, _| Ranges { netlink, bridge },
+            )
+            .await?;
+        kernel
+            .start_part(Part::Filter, |all| &all.filter, |_, _| Filter::new())
+            .await?;
+        kernel
+            .start_part(Part::Policies, |all| &all.policies, |_, _| HostTable::new())
+            .await?;
+        kernel
+            .start_part(Part::Services, |all| &all.services, |_, _| HostTable::new())
+            .await?;
+        kernel
+            .start_part(
+                Part::GatewayRules,
+                |all| &all.gateway_rules,
+                |_, _| HostTable::new(),
+            )
+            .await?;
 
-        let (reports, queue, vxlan) = (kernel.reports.clone(), kernel.queue.clone(), config.vxlan.clone());
+        let (reports, queue, vxlan) = (
+            kernel.reports.clone(),
+            kernel.queue.clone(),
+            config.vxlan.clone(),
+        );
         spawn("Macs", async move |netlink| {
             let mut macs = Macs::new(netlink, reports.clone(), queue, vxlan, device);
             drive(&mut macs, switches, None, &reports).await;
-        }).await?;
-        let (reports, specs) = (kernel.reports.clone(), kernel.feed(|all| &all.fast_datapath));
+        })
+        .await?;
+        let (reports, specs) = (
+            kernel.reports.clone(),
+            kernel.feed(|all| &all.fast_datapath),
+        );
         spawn("FastDatapath", async move |netlink| {
             let mut part = FastDatapath::new(&config, netlink, reports.clone(), publish_device);
             tokio::select! {
                 Ok(_done) = stopped => part.close().await,
                 () = drive(&mut part, specs, Some(Part::FastDatapath), &reports) => {}
             }
-        }).await?;
+        })
+        .await?;
         Ok(kernel)
     }
 
@@ -224,8 +281,11 @@ impl Kernel {
     }
 
     /// The versions of a field, as [`Self::set`] passes them on.
-    fn feed<T: Default + Send + Sync + 'static>(&mut self, field: fn(&Desired) -> &Versioned<T>) -> watch::Receiver<Versioned<T>> {
-        let (sender, receiver) = watch::channel(Versioned::default());
+    fn feed<T: Default + Send + Sync + 'static>(
+        &mut self,
+        field: fn(&Desired) -> &Versioned<T>,
+    ) -> watch::Receiver<Versioned<T>> {
+        let (sender, receiver) = watch::channel(Versioned::<T>::default());
         self.feeds.push(Box::new(move |desired| {
             let spec = field(desired);
             if spec.version() != sender.borrow().version() {
@@ -278,7 +338,10 @@ impl Kernel {
 
 /// Removes the table of services from the containers behind these ports, as far as they are found.
 pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>) {
-    for (_, location) in netns_lookup::behind(netlink, ports).await.unwrap_or_default() {
+    for (_, location) in netns_lookup::behind(netlink, ports)
+        .await
+        .unwrap_or_default()
+    {
         if let Some(ns) = location.open() {
             // A container that cannot be entered keeps a table that leads nowhere.
             let _ = run_in(&ns, || nftables::delete_table(service::TABLE));
@@ -304,7 +367,10 @@ fn publish<T: PartialEq>(to: &watch::Sender<Versioned<T>>, value: T) {
 }
 
 /// Runs something on a thread of its own, with a netlink socket. The thread is in the caller's network namespace.
-async fn spawn(name: &str, run: impl AsyncFnOnce(Netlink) + Send + 'static) -> Result<(), StartError> {
+async fn spawn(
+    name: &str,
+    run: impl AsyncFnOnce(Netlink) + Send + 'static,
+) -> Result<(), StartError> {
     let (started, result) = oneshot::channel();
     let thread = thread::Builder::new().name(format!("weft-{}", name.to_lowercase()));
     let spawned = thread.spawn(move || {

@@ -89,7 +89,10 @@ impl<R: Rules> Reconcile for HostTable<R> {
         }
         let synced = self.writer.sync(table);
         if matches!(synced, Ok(Synced::Repaired)) {
-            info!("another program changed the nftables table {}: rewriting it", R::TABLE);
+            info!(
+                "another program changed the nftables table {}: rewriting it",
+                R::TABLE
+            );
         }
         if let (Some(interlock), Some(_), Ok(_)) = (&mut self.interlock, table, &synced) {
             interlock.set(true);

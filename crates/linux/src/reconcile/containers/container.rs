@@ -10,12 +10,12 @@ use tracing::info;
 use weft_desired::{OtherLink, service};
 
 use super::Services;
-use super::routes::{self, Routes};
 use super::setting::Setting;
 use crate::Netlink;
 use crate::attach::restore::{Place, Restored, remove_lost, restore};
 use crate::attach::{AttachError, AttachSpec, attach, other_links};
 use crate::big_tcp::allows_big_tcp;
+use crate::gateway_routes::{self, Routes};
 use crate::links::{group_at, group_of, master_of, note_at, peer_namespace_of, peer_of};
 use crate::netlink::attribute;
 use crate::netns::{NetNs, Tour};
@@ -48,7 +48,9 @@ impl Port {
         let mut bridges = switches.values().map(|switch| &switch.bridge.name);
         Self {
             index: link.header.index,
-            bridge: bridges.find(|name| group_of(name) == group_at(link)).cloned(),
+            bridge: bridges
+                .find(|name| group_of(name) == group_at(link))
+                .cloned(),
             master: master_of(link),
             allows_big_tcp: allows_big_tcp(link),
             far: peer_namespace_of(link).zip(peer_of(link)),
@@ -155,7 +157,10 @@ impl Container {
     }
 
     pub(super) fn namespace_id(&self) -> Option<i32> {
-        self.port.far.filter(|_| self.is_present()).map(|(id, _)| id)
+        self.port
+            .far
+            .filter(|_| self.is_present())
+            .map(|(id, _)| id)
     }
 
     /// Its place among the interfaces to check, if it is due: those whose link changed, then in a round the others by age.
@@ -169,12 +174,24 @@ impl Container {
     pub(super) fn next_attempt(&self) -> Option<Instant> {
         match self.missing {
             Some(since) => self.counts_as_present().then(|| since + REPLACING),
-            None => self.routes.retry().into_iter().chain(self.services.retry()).min(),
+            None => self
+                .routes
+                .retry()
+                .into_iter()
+                .chain(self.services.retry())
+                .min(),
         }
     }
 
     /// Enters its namespace, and does what is due.
-    pub(super) async fn visit(&mut self, tour: &Tour, name: &str, visit: Visit, mtu: u32, batches: &Batches) {
+    pub(super) async fn visit(
+        &mut self,
+        tour: &Tour,
+        name: &str,
+        visit: Visit,
+        mtu: u32,
+        batches: &Batches,
+    ) {
         if visit.interface {
             self.checked = (Instant::now(), self.port.carrier_changes);
         }
@@ -189,7 +206,10 @@ impl Container {
         }
         if let Some(services) = self.services.due().cloned() {
             let written = self.write_services(&services, batches);
-            self.services.note(written.map_err(|error| error.to_string()), services.table.is_none());
+            self.services.note(
+                written.map_err(|error| error.to_string()),
+                services.table.is_none(),
+            );
         }
         if !visit.other_links && self.routes.due().is_none() {
             return;
@@ -207,8 +227,11 @@ impl Container {
             }
         }
         if let Some(desired) = self.routes.due() {
-            let written = routes::set(&there, desired).await;
-            self.routes.note(written.map_err(|error| error.to_string()), desired.is_empty());
+            let written = gateway_routes::replace(&there, desired).await;
+            self.routes.note(
+                written.map_err(|error| error.to_string()),
+                desired.is_empty(),
+            );
         }
     }
 
@@ -218,11 +241,16 @@ impl Container {
             self.routes.note(Err(why.to_owned()), routes.is_empty());
         }
         if let Some(services) = self.services.due() {
-            self.services.note(Err(why.to_owned()), services.table.is_none());
+            self.services
+                .note(Err(why.to_owned()), services.table.is_none());
         }
     }
 
-    fn write_services(&mut self, services: &Arc<Services>, batches: &Batches) -> Result<(), nftables::Error> {
+    fn write_services(
+        &mut self,
+        services: &Arc<Services>,
+        batches: &Batches,
+    ) -> Result<(), nftables::Error> {
         if !services.is_complete && self.written.is_none() && nftables::exists(service::TABLE) {
             return Ok(());
         }
@@ -250,7 +278,11 @@ impl Container {
             Ok(restored) => {
                 if let Some(restored) = restored.as_ref().filter(|it| !it.missed.is_empty()) {
                     self.backoff.note(name, now);
-                    info!(container = self.port.note, "restored: {}", restored.missed.join(", "));
+                    info!(
+                        container = self.port.note,
+                        "restored: {}",
+                        restored.missed.join(", ")
+                    );
                     // Routes go with the addresses that they lead from.
                     self.routes.hasten();
                 }
@@ -270,7 +302,9 @@ impl Container {
         };
         // With the container its link goes, too.
         let ns = self.location.as_ref().and_then(Location::open);
-        let (Some(whole), Some(bridge), Some(ns), true) = (self.whole.clone(), self.port.bridge.clone(), ns, is_bound) else {
+        let (Some(whole), Some(bridge), Some(ns), true) =
+            (self.whole.clone(), self.port.bridge.clone(), ns, is_bound)
+        else {
             return false;
         };
         self.lacks("its link was deleted");
@@ -295,7 +329,10 @@ impl Container {
         };
         self.backoff.note(name, now);
         match attach_again(&ns, &spec).await {
-            Ok(true) => info!(container = spec.note, "restored: the interface {}", spec.ifname),
+            Ok(true) => info!(
+                container = spec.note,
+                "restored: the interface {}", spec.ifname
+            ),
             Ok(false) => return false,
             Err(error) => self.lacks(&error.to_string()),
         }
@@ -303,7 +340,10 @@ impl Container {
     }
 
     fn lacks(&mut self, why: &str) {
-        let ifname = self.whole.as_ref().map_or("interface", |whole| &whole.ifname);
+        let ifname = self
+            .whole
+            .as_ref()
+            .map_or("interface", |whole| &whole.ifname);
         let note = &self.port.note;
         self.trouble = Some(format!(
             "the {ifname} of the container {note} is not as it should be: {why}"

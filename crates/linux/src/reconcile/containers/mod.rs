@@ -9,7 +9,6 @@
 //! ```
 
 mod container;
-mod routes;
 mod setting;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,21 +19,23 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
 use weft_desired::nft::Table;
-use weft_desired::{self as desired, OtherLink, Ports, Report, ServiceRules, Subject, Trouble, Versioned, service};
+use weft_desired::{
+    self as desired, OtherLink, Ports, Report, ServiceRules, Subject, Trouble, Versioned, service,
+};
 use weft_wire::NetworkKey;
 
 use super::KernelConfig;
 use super::driver::{Outcome, Pace, Reconcile, Reports, trouble};
 use super::link_cache::LinkCache;
 use super::links::Switches;
+use crate::Netlink;
 use crate::fdb::{self, Known};
+use crate::gateway_routes::Routes;
 use crate::links::name_of;
 use crate::netns::Tour;
 use crate::netns_lookup::{Location, locate};
 use crate::nftables::Batches;
-use crate::Netlink;
 use container::{Container, Port, Visit};
-use routes::Routes;
 
 /// The part for containers.
 pub(super) struct Containers {
@@ -147,11 +148,16 @@ impl Containers {
     async fn follow_ports(&mut self, spec: &desired::Containers) {
         let switches = self.switches.borrow().clone();
         let links = self.cache.links().filter(|link| self.config.is_port(link));
-        let mut ports: BTreeMap<&str, Port> = links.map(|link| (name_of(link), Port::of(link, &switches))).collect();
+        let mut ports: BTreeMap<&str, Port> = links
+            .map(|link| (name_of(link), Port::of(link, &switches)))
+            .collect();
         let mut replugged = Vec::new();
         for (name, container) in &mut self.known {
             let port = ports.remove(name.as_str());
-            if port.as_ref().is_some_and(|port| port.master != container.port.master) {
+            if port
+                .as_ref()
+                .is_some_and(|port| port.master != container.port.master)
+            {
                 replugged.push(name.clone());
             }
             container.follow(port);
@@ -166,11 +172,16 @@ impl Containers {
 
     /// Ties a container's MAC to its port, as attaching does: a replugged port and one of an earlier release lack that.
     async fn keep_mac(&self, name: &str, spec: &desired::Containers) {
-        let bridge = self.known.get(name).and_then(|known| known.port.bridge.as_ref());
+        let bridge = self
+            .known
+            .get(name)
+            .and_then(|known| known.port.bridge.as_ref());
         let (Some(bridge), Some(port)) = (bridge, spec.ports.get(name)) else {
             return;
         };
-        if let Ok(None | Some(Known::Learned(_))) = fdb::fdb_find(&self.netlink, bridge, port.mac).await {
+        if let Ok(None | Some(Known::Learned(_))) =
+            fdb::fdb_find(&self.netlink, bridge, port.mac).await
+        {
             if let Err(error) = fdb::fdb_keep(&self.netlink, port.mac, name).await {
                 debug!(mac = %port.mac, %error, "frames for a silent container are flooded");
             }
@@ -232,8 +243,12 @@ impl Containers {
         let mut visits = BTreeMap::new();
         for (name, container) in &mut self.known {
             let namespace = namespaces.get(name.as_str());
-            container.routes.set(namespace.and_then(|ns| ns.routes.as_ref()));
-            container.services.set(namespace.and_then(|ns| ns.services.as_ref()));
+            container
+                .routes
+                .set(namespace.and_then(|ns| ns.routes.as_ref()));
+            container
+                .services
+                .set(namespace.and_then(|ns| ns.services.as_ref()));
             let is_starting = is_round && starting < CHECKS_AT_ONCE && container.is_starting();
             starting += usize::from(is_starting);
             let interface = checks.iter().any(|(_, due)| due == name);
@@ -252,19 +267,31 @@ impl Containers {
     async fn locate(&mut self, visits: &BTreeMap<String, Visit>) {
         let mut is_needed = false;
         for (name, container) in &mut self.known {
-            if visits.contains_key(name) && container.location.as_ref().and_then(Location::open).is_none() {
+            if visits.contains_key(name)
+                && container
+                    .location
+                    .as_ref()
+                    .and_then(Location::open)
+                    .is_none()
+            {
                 (container.location, is_needed) = (None, true);
                 // The kernel does not announce that the other end has moved.
                 self.cache.invalidate(container.port.index);
             }
         }
         // One search finds all that are not known yet.
-        let unknown = self.known.values().filter(|container| is_needed && container.location.is_none());
+        let unknown = self
+            .known
+            .values()
+            .filter(|container| is_needed && container.location.is_none());
         let ids: BTreeSet<i32> = unknown.filter_map(Container::namespace_id).collect();
         if ids.is_empty() {
             return;
         }
-        let taken = self.known.values().filter_map(|container| Some(container.location.as_ref()?.path.as_path()));
+        let taken = self
+            .known
+            .values()
+            .filter_map(|container| Some(container.location.as_ref()?.path.as_path()));
         let found = locate(&self.netlink, ids, &taken.collect()).await;
         let found = found.inspect_err(|error| debug!(%error, "cannot find this host's containers"));
         let found = found.unwrap_or_default();
@@ -289,7 +316,10 @@ impl Containers {
             }
         });
         if let Err(error) = toured {
-            for (_, container) in known.iter_mut().filter(|(name, _)| visits.contains_key(*name)) {
+            for (_, container) in known
+                .iter_mut()
+                .filter(|(name, _)| visits.contains_key(*name))
+            {
                 container.fail_settings(&error.to_string());
             }
         }
@@ -325,18 +355,27 @@ impl Containers {
     }
 
     fn trouble(&self, namespaces: &BTreeMap<&str, Namespace>) -> Vec<Trouble> {
-        let interfaces = self.known.values().filter_map(|known| known.trouble.as_ref());
+        let interfaces = self
+            .known
+            .values()
+            .filter_map(|known| known.trouble.as_ref());
         let mut troubles: Vec<_> = interfaces.map(|why| trouble(Subject::Host, why)).collect();
         for (first, namespace) in namespaces {
-            let (routes, services) = match self.known.get(*first).filter(|known| known.is_present()) {
+            let (routes, services) = match self.known.get(*first).filter(|known| known.is_present())
+            {
                 Some(known) => (known.routes.trouble(), known.services.trouble()),
                 None => (Some(container::NOT_FOUND), Some(container::NOT_FOUND)),
             };
-            let routes = routes.filter(|_| namespace.routes.iter().any(|routes| !routes.is_empty()));
-            let services = services.filter(|_| namespace.services.iter().any(|built| built.table.is_some()));
+            let routes =
+                routes.filter(|_| namespace.routes.iter().any(|routes| !routes.is_empty()));
+            let services =
+                services.filter(|_| namespace.services.iter().any(|built| built.table.is_some()));
             for port in &namespace.ports {
-                troubles.extend(routes.map(|why| trouble(Subject::Routes((*port).to_owned()), &why)));
-                troubles.extend(services.map(|why| trouble(Subject::Services((*port).to_owned()), &why)));
+                troubles
+                    .extend(routes.map(|why| trouble(Subject::Routes((*port).to_owned()), &why)));
+                troubles.extend(
+                    services.map(|why| trouble(Subject::Services((*port).to_owned()), &why)),
+                );
             }
         }
         troubles

@@ -56,7 +56,9 @@ impl Reconcile for Gateways {
             Err(error) => return Outcome::of([error]),
         };
         if self.reported != statuses {
-            self.reports.send(Report::Gateways(statuses.1.clone())).await;
+            self.reports
+                .send(Report::Gateways(statuses.1.clone()))
+                .await;
             self.reported = statuses;
         }
         Outcome {
@@ -93,7 +95,10 @@ impl Gateways {
         let mut temporary = BTreeSet::new();
         let mut families = BTreeMap::new();
         for instance in instances {
-            let (name, inner) = (&instance.gateway.spec().name, instance.gateway.inner().addr());
+            let (name, inner) = (
+                &instance.gateway.spec().name,
+                instance.gateway.inner().addr(),
+            );
             let is_ipv4 = inner.is_ipv4();
             let seen = match families.entry(is_ipv4) {
                 Entry::Occupied(seen) => seen.into_mut(),
@@ -118,7 +123,13 @@ impl Gateways {
                 Err(why) => Err(why),
             };
             let trouble = done.err();
-            found.insert(name.clone(), GatewayStatus { trouble, has_address });
+            found.insert(
+                name.clone(),
+                GatewayStatus {
+                    trouble,
+                    has_address,
+                },
+            );
         }
         for gone in self.temporary.difference(&temporary) {
             let (link, addr, prefix) = gone;

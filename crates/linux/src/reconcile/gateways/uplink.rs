@@ -76,7 +76,11 @@ impl HostRoutes {
             return Ok(String::new());
         };
         let name = name_of(link).to_owned();
-        if !link.header.flags.contains(LinkFlags::Up | LinkFlags::Running) {
+        if !link
+            .header
+            .flags
+            .contains(LinkFlags::Up | LinkFlags::Running)
+        {
             return Err(format!(
                 "{name} is down: check its cable, or run `ip link set {name} up`"
             ));
@@ -98,7 +102,11 @@ impl HostRoutes {
             out && common.is_some_and(|common| is_in(to.0, (*first, common)))
         };
         // The most specific one is the one that is taken.
-        let found = self.routes.iter().filter(leads).max_by_key(|((_, prefix), _)| *prefix);
+        let found = self
+            .routes
+            .iter()
+            .filter(leads)
+            .max_by_key(|((_, prefix), _)| *prefix);
         found.map(|(_, through)| *through).ok_or_else(|| match to {
             (_, 0) => "this host has no default route: add one with `ip route add default via ROUTER`".to_owned(),
             (first, prefix) => format!(

@@ -8,11 +8,11 @@ use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
 use weft_wire::MacAddr;
 
 use super::{Switch, Switches};
-use crate::reconcile::KernelConfig;
 use crate::bridge::{is_as, is_container_port, is_router_port};
 use crate::bridge_link::{ends, listed};
 use crate::links::{group_at, group_of, is_kind, mac_of, master_of, name_of};
 use crate::ownership::is_marked;
+use crate::reconcile::KernelConfig;
 
 /// What is on the host, beside what should be.
 pub(super) struct Comparison<'a> {
@@ -42,7 +42,11 @@ pub(super) enum Fault {
     /// The VXLAN is no port of its bridge.
     Vxlan { device: String, bridge: String },
     /// A container's end does not say yet where it belongs.
-    Unmarked { end: String, index: u32, bridge: String },
+    Unmarked {
+        end: String,
+        index: u32,
+        bridge: String,
+    },
     /// A container's end is not plugged in, or down.
     End { end: String, bridge: String },
     /// Another bridge is not joined to ours any more.
@@ -103,7 +107,8 @@ impl Comparison<'_> {
         }
         let (device, bridge) = (&self.config.vxlan, &self.config.links.bridge);
         let at = self.link(bridge).map(|link| link.header.index);
-        let strays = |link| is_kind(link, &InfoKind::Vxlan) && is_marked(link) && master_of(link) != at;
+        let strays =
+            |link| is_kind(link, &InfoKind::Vxlan) && is_marked(link) && master_of(link) != at;
         if at.is_some() && self.link(device).is_some_and(strays) {
             let (device, bridge) = (device.clone(), bridge.clone());
             faults.push(Fault::Vxlan { device, bridge });
@@ -208,16 +213,20 @@ impl Comparison<'_> {
     pub(super) fn names(&self, before: &Names) -> Names {
         let ours = |link: &&&LinkMessage| {
             let name = name_of(link);
-            let of_switch =
-                |switch: &Switch| switch.bridge.name == name || switch.tap == name;
-            name == self.config.vxlan || self.config.is_port(link) || self.switches.values().any(of_switch)
+            let of_switch = |switch: &Switch| switch.bridge.name == name || switch.tap == name;
+            name == self.config.vxlan
+                || self.config.is_port(link)
+                || self.switches.values().any(of_switch)
         };
         let known = self.links.values().filter_map(|link| {
             let index = link.header.index;
             Some((index, before.get(&index)?.clone()))
         });
         let gone = before.iter().filter(|(_, (name, _))| {
-            self.switches.values().any(|switch| switch.bridge.name == *name) && self.link(name).is_none()
+            self.switches
+                .values()
+                .any(|switch| switch.bridge.name == *name)
+                && self.link(name).is_none()
         });
         let known = known.chain(gone.map(|(index, name)| (*index, name.clone())));
         let now = self.links.values().filter(ours);

@@ -137,7 +137,8 @@ impl Links {
 
     /// Removes and makes the links of networks.
     async fn set_networks(&mut self, networks: &BTreeMap<NetworkKey, Vec<LinkNames>>) {
-        let is_gone = |key: &&NetworkKey| **key != NetworkKey::Default && !networks.contains_key(key);
+        let is_gone =
+            |key: &&NetworkKey| **key != NetworkKey::Default && !networks.contains_key(key);
         let gone: Vec<NetworkKey> = self.switches.keys().filter(is_gone).cloned().collect();
         for key in gone {
             self.taps.send_modify(|taps| drop(taps.remove(&key)));
@@ -156,12 +157,18 @@ impl Links {
                 let retry = Instant::now() + JOIN_RETRY;
                 self.failed.insert(key.clone(), (why.clone(), retry));
             }
-            self.reports.send(Report::Network(key.clone(), joined)).await;
+            self.reports
+                .send(Report::Network(key.clone(), joined))
+                .await;
         }
     }
 
     /// Brings a network up. After an error, what was made is removed again.
-    async fn join(&mut self, key: &NetworkKey, candidates: &[LinkNames]) -> Result<LinkNames, String> {
+    async fn join(
+        &mut self,
+        key: &NetworkKey,
+        candidates: &[LinkNames],
+    ) -> Result<LinkNames, String> {
         let names = match candidates {
             [saved] => saved,
             _ => self.free_names(key, candidates).await?,
@@ -192,7 +199,8 @@ impl Links {
             let mut is_free = true;
             for link in [&names.bridge, &names.tap] {
                 let note = self.netlink.note(link).await;
-                let note = note.map_err(|e| format!("cannot look at the links of this host: {e}"))?;
+                let note =
+                    note.map_err(|e| format!("cannot look at the links of this host: {e}"))?;
                 is_free &= note.is_none_or(|note| note == own);
             }
             if is_free {
@@ -242,8 +250,10 @@ impl Links {
             }
             switch.exposed.push(*cidr);
         }
-        let (stay, gone): (Vec<Cidr>, Vec<Cidr>) =
-            switch.exposed.iter().partition(|cidr| desired.contains(cidr));
+        let (stay, gone): (Vec<Cidr>, Vec<Cidr>) = switch
+            .exposed
+            .iter()
+            .partition(|cidr| desired.contains(cidr));
         switch.exposed = stay;
         for cidr in gone {
             if switch.addresses().contains_key(&cidr.addr()) {
@@ -271,7 +281,9 @@ impl Reconcile for Links {
         }
         self.set_networks(&spec.networks).await;
         let mut outcome = Outcome::of(self.failed.values().map(|(why, _)| why));
-        outcome.trouble.extend(self.set_exposed(&spec.exposed).await);
+        outcome
+            .trouble
+            .extend(self.set_exposed(&spec.exposed).await);
         self.version = spec.version();
         match self.repairs.run(&mut self.switches).await {
             Ok(troubles) => outcome.trouble.extend(troubles),

@@ -62,14 +62,21 @@ impl Repairs {
     }
 
     /// Compares and repairs until nothing more can be repaired now; returns what is still wrong.
-    pub(super) async fn run(&mut self, switches: &mut Switches) -> Result<Vec<Trouble>, NetlinkError> {
+    pub(super) async fn run(
+        &mut self,
+        switches: &mut Switches,
+    ) -> Result<Vec<Trouble>, NetlinkError> {
         let mut tried = BTreeSet::new();
         let faults = loop {
             self.cache.refresh(&self.netlink).await?;
             let comparison = Comparison {
                 config: &self.config,
                 switches,
-                links: self.cache.links().map(|link| (name_of(link), link)).collect(),
+                links: self
+                    .cache
+                    .links()
+                    .map(|link| (name_of(link), link))
+                    .collect(),
                 addresses: self.netlink.addresses_by_link().await?,
             };
             let faults = comparison.faults(&self.names);
@@ -166,7 +173,9 @@ impl Repairs {
                 netlink.set_up(end).await?;
                 open_port(netlink, end).await?;
             }
-            Fault::BridgeLink { bridge, other } => bridge_link::plug(netlink, bridge, other).await?,
+            Fault::BridgeLink { bridge, other } => {
+                bridge_link::plug(netlink, bridge, other).await?
+            }
             Fault::Address(bridge, addr, prefix) => {
                 add_address(netlink, bridge, *addr, *prefix).await?
             }
@@ -197,12 +206,13 @@ impl Repairs {
     }
 
     /// Has each bridge's link-local address follow its other IPv6 addresses, whoever added or removed those.
-    async fn repair_link_local(
-        &mut self,
-        switches: &Switches,
-    ) -> Result<(), NetlinkError> {
+    async fn repair_link_local(&mut self, switches: &Switches) -> Result<(), NetlinkError> {
         let addresses = self.netlink.host_addresses().await?;
-        let is_bridge = |link: &&LinkMessage| switches.values().any(|switch| switch.bridge.name == name_of(link));
+        let is_bridge = |link: &&LinkMessage| {
+            switches
+                .values()
+                .any(|switch| switch.bridge.name == name_of(link))
+        };
         for link in self.cache.links().filter(is_bridge) {
             let (bridge, now) = (name_of(link), Instant::now());
             let thing = format!("the link-local address of {bridge}");
@@ -245,10 +255,16 @@ impl Repairs {
 }
 
 fn switch_of<'a>(switches: &'a mut Switches, bridge: &str) -> Option<&'a mut Switch> {
-    switches.values_mut().find(|switch| switch.bridge.name == bridge)
+    switches
+        .values_mut()
+        .find(|switch| switch.bridge.name == bridge)
 }
 
 /// The group of neighbours is left out: it tells of every MAC that a bridge learns.
-const GROUPS: i32 = RTMGRP_IPV4_IFADDR | RTMGRP_IPV4_ROUTE | RTMGRP_IPV4_RULE | RTMGRP_IPV6_IFADDR | RTMGRP_IPV6_ROUTE;
+const GROUPS: i32 = RTMGRP_IPV4_IFADDR
+    | RTMGRP_IPV4_ROUTE
+    | RTMGRP_IPV4_RULE
+    | RTMGRP_IPV6_IFADDR
+    | RTMGRP_IPV6_ROUTE;
 /// The longest time between two checks of all links.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(3);

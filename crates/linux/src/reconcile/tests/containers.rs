@@ -7,15 +7,23 @@ use super::*;
 use crate::attach::by_engine::{expect_addresses, expect_routes};
 use crate::attach::{AttachSpec, attach};
 
-async fn bind(host: &mut Host, ports: &[impl ToString], services: Option<ServiceRules>) -> Vec<Trouble> {
+async fn bind(
+    host: &mut Host,
+    ports: &[impl ToString],
+    services: Option<ServiceRules>,
+) -> Vec<Trouble> {
     let port = ContainerPort {
         network: NetworkKey::Default,
         mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 1]),
         routes: None,
     };
-    let ports = ports.iter().map(|name| (name.to_string(), port.clone())).collect();
+    let ports = ports
+        .iter()
+        .map(|name| (name.to_string(), port.clone()))
+        .collect();
     let containers = weft_desired::Containers { ports, services };
-    host.apply(Part::Containers, |all| all.containers.set(containers)).await
+    host.apply(Part::Containers, |all| all.containers.set(containers))
+        .await
 }
 
 async fn plug(netlink: &Netlink, port: &str) -> Guest {
@@ -30,7 +38,13 @@ fn ports_are_reported_as_they_come_and_go() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
         bind(&mut host, &[END], None).await;
-        assert_eq!(host.ports(), Ports { version: 1, ..Ports::default() });
+        assert_eq!(
+            host.ports(),
+            Ports {
+                version: 1,
+                ..Ports::default()
+            }
+        );
         netlink.add_veth(END, "other").await.unwrap();
         until("there", async || host.ports().present.iter().eq([END])).await;
         netlink.del_link(END).await.unwrap();
@@ -46,7 +60,11 @@ fn each_container_has_the_table_of_services_and_gets_it_back() {
         assert_eq!(early[0].subject, Subject::Services(END.to_owned()));
         let guest = plug(&netlink, END).await;
         until("found", async || host.trouble(Part::Containers).is_empty()).await;
-        let has = |port: u16| guest.sh("nft list ruleset").contains(&format!("dport {port}"));
+        let has = |port: u16| {
+            guest
+                .sh("nft list ruleset")
+                .contains(&format!("dport {port}"))
+        };
         assert!(has(81));
         assert_eq!(bind(&mut host, &[END], Some(services(82, true))).await, []);
         assert!(has(82) && !has(81));
@@ -57,7 +75,10 @@ fn each_container_has_the_table_of_services_and_gets_it_back() {
         let mut host = Host::start().await;
         assert_eq!(bind(&mut host, &[END], Some(services(83, false))).await, []);
         assert!(has(82), "a run that has not caught up leaves the table");
-        let none = ServiceRules { is_complete: true, ..ServiceRules::default() };
+        let none = ServiceRules {
+            is_complete: true,
+            ..ServiceRules::default()
+        };
         assert_eq!(bind(&mut host, &[END], Some(none)).await, []);
         assert_eq!(guest.sh("nft list ruleset"), "");
     });
@@ -71,7 +92,10 @@ fn a_container_that_takes_the_port_name_of_another_gets_the_table() {
         assert_eq!(bind(&mut host, &[END], Some(services(81, true))).await, []);
         netlink.del_link(END).await.unwrap();
         let second = plug(&netlink, END).await;
-        until("written", async || second.sh("nft list ruleset").contains("dport 81")).await;
+        until("written", async || {
+            second.sh("nft list ruleset").contains("dport 81")
+        })
+        .await;
     });
 }
 

@@ -16,14 +16,20 @@ async fn set(host: &mut Host, exposed: Option<Exposed>) {
         exposed,
         ..HostFilter::default()
     };
-    assert_eq!(host.apply(Part::Filter, |all| all.filter.set(filter)).await, []);
+    assert_eq!(
+        host.apply(Part::Filter, |all| all.filter.set(filter)).await,
+        []
+    );
 }
 
 fn exposed(cidr: &str) -> Exposed {
     Exposed {
         bridge: BRIDGE.to_owned(),
         control_port: 6783,
-        masqueraded: vec![Masqueraded { cidr: cidr.parse().unwrap(), is_gateway: false }],
+        masqueraded: vec![Masqueraded {
+            cidr: cidr.parse().unwrap(),
+            is_gateway: false,
+        }],
     }
 }
 
@@ -91,7 +97,10 @@ fn the_rules_of_an_exposed_host_come_back_and_go() {
         assert!(sh("nft list table inet weft_expose").contains("masquerade"));
         assert_eq!(sh("sysctl -n net.ipv4.ip_forward"), "1\n");
         sh("nft delete table inet weft_expose");
-        until("back", async || sh("nft list ruleset").contains("masquerade")).await;
+        until("back", async || {
+            sh("nft list ruleset").contains("masquerade")
+        })
+        .await;
         set(&mut host, None).await;
         assert_eq!(sh("nft -s list ruleset"), hidden);
     });
@@ -103,21 +112,33 @@ fn an_exposed_host_forwards_under_its_own_address() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
         let (world, container) = (Guest::new(), Guest::new());
-        for (link, guest, addr) in [("eth0", &world, "192.0.2.2/24"), (END, &container, "10.32.0.2/12")] {
+        for (link, guest, addr) in [
+            ("eth0", &world, "192.0.2.2/24"),
+            (END, &container, "10.32.0.2/12"),
+        ] {
             netlink.add_veth(link, "far").await.unwrap();
             netlink.set_ns("far", &guest.ns).await.unwrap();
             guest.sh(&format!("ip addr add {addr} dev far; ip link set far up"));
         }
-        sh("ip addr add 192.0.2.1/24 dev eth0; ip link set eth0 up; ip link set weftpl1 master weft up");
+        sh(
+            "ip addr add 192.0.2.1/24 dev eth0; ip link set eth0 up; ip link set weftpl1 master weft up",
+        );
         world.sh("ip route add 10.32.0.0/12 via 192.0.2.1");
         assert_eq!(host.expose(&["10.32.0.1/12"]).await, []);
         set(&mut host, Some(exposed("10.32.0.1/12"))).await;
         let bind = |guest: &Guest, addr: &str| {
-            let socket = run_in(&guest.ns, || UdpSocket::bind(addr)).unwrap().unwrap();
-            socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+            let socket = run_in(&guest.ns, || UdpSocket::bind(addr))
+                .unwrap()
+                .unwrap();
+            socket
+                .set_read_timeout(Some(Duration::from_secs(5)))
+                .unwrap();
             socket
         };
-        let (server, client) = (bind(&container, "10.32.0.2:7000"), bind(&world, "192.0.2.2:7000"));
+        let (server, client) = (
+            bind(&container, "10.32.0.2:7000"),
+            bind(&world, "192.0.2.2:7000"),
+        );
         client.send_to(b"there", "10.32.0.2:7000").unwrap();
         let mut buf = [0; 16];
         let (_, from) = server.recv_from(&mut buf).unwrap();

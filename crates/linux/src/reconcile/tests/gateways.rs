@@ -9,7 +9,8 @@ use super::*;
 use crate::packet::PacketSender;
 
 async fn set(host: &mut Host, is_active: bool) {
-    let spec = r#"{"name": "out", "to": ["0.0.0.0/0"], "address": "192.0.2.7", "inner": "10.32.0.9/12"}"#;
+    let spec =
+        r#"{"name": "out", "to": ["0.0.0.0/0"], "address": "192.0.2.7", "inner": "10.32.0.9/12"}"#;
     let gateway = gateway::Gateway::new(serde_json::from_str(spec).unwrap());
     let instance = GatewayInstance {
         gateway: Arc::new(gateway.unwrap()),
@@ -21,7 +22,10 @@ async fn set(host: &mut Host, is_active: bool) {
 }
 
 fn says(host: &Host, text: &str) -> bool {
-    host.gateway("out").unwrap().trouble.is_some_and(|why| why.contains(text))
+    host.gateway("out")
+        .unwrap()
+        .trouble
+        .is_some_and(|why| why.contains(text))
 }
 
 #[test]

@@ -21,7 +21,10 @@ const BRIDGE: &str = "weft";
 const TAP: &str = "weft-tap";
 const END: &str = "weftpl1";
 const FAR: MacAddr = MacAddr::from_bytes([0x02, 0, 0, 0, 0, 7]);
-const AT_ROUTER: Placement = Placement::Router { is_pinned: false, may_adopt: true };
+const AT_ROUTER: Placement = Placement::Router {
+    is_pinned: false,
+    may_adopt: true,
+};
 
 /// A driver, with the peer's side played by the test.
 struct Host {
@@ -38,7 +41,10 @@ impl Host {
     async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let config = KernelConfig {
-            links: LinkNames { bridge: BRIDGE.to_owned(), tap: TAP.to_owned() },
+            links: LinkNames {
+                bridge: BRIDGE.to_owned(),
+                tap: TAP.to_owned(),
+            },
             mac: MacAddr::from_bytes([0x7a, 1, 2, 3, 4, 5]),
             mtu: 1376,
             tap_queues: NonZeroUsize::MIN,
@@ -72,7 +78,10 @@ impl Host {
         change(&mut self.desired);
         self.kernel.set(&self.desired);
         let is_applied = |applied: Applied| applied.version == self.desired.version(part);
-        until("applied", async || self.applied(part).is_some_and(is_applied)).await;
+        until("applied", async || {
+            self.applied(part).is_some_and(is_applied)
+        })
+        .await;
         self.trouble(part)
     }
 
@@ -91,7 +100,9 @@ impl Host {
 
     fn applied(&self, part: Part) -> Option<Applied> {
         self.last(|report| {
-            let Report::Applied(applied) = report else { return None };
+            let Report::Applied(applied) = report else {
+                return None;
+            };
             (applied.part == part).then(|| applied.clone())
         })
     }
@@ -102,7 +113,9 @@ impl Host {
 
     fn ports(&self) -> Ports {
         let ports = self.last(|report| {
-            let Report::Ports(ports) = report else { return None };
+            let Report::Ports(ports) = report else {
+                return None;
+            };
             Some(ports.clone())
         });
         ports.unwrap()
@@ -110,7 +123,9 @@ impl Host {
 
     fn gateway(&self, name: &str) -> Option<GatewayStatus> {
         self.last(|report| {
-            let Report::Gateways(all) = report else { return None };
+            let Report::Gateways(all) = report else {
+                return None;
+            };
             all.get(name).cloned()
         })
     }
@@ -141,7 +156,10 @@ impl Guest {
     fn new() -> Self {
         let ns = NetNs::create().unwrap();
         let process = run_in(&ns, || Command::new("sleep").arg("300").spawn());
-        Self { process: process.unwrap().unwrap(), ns }
+        Self {
+            process: process.unwrap().unwrap(),
+            ns,
+        }
     }
 
     /// What a line prints in there, whether or not it succeeds.

@@ -20,14 +20,18 @@ use weft_api::Cidr;
 
 use crate::addresses::{MAIN, Route, destination_of, is_in, table_of};
 use crate::netlink::{NetlinkResultExt, attribute};
+use crate::netns::{EnterError, NetNs, with_netlink};
 use crate::{Netlink, NetlinkError};
 
 /// Subnets, each with its gateway's address in the network.
-pub(super) type Routes = BTreeMap<Cidr, IpAddr>;
+pub type Routes = BTreeMap<Cidr, IpAddr>;
 
 /// Why a container lacks its routes.
 #[derive(Debug, Error)]
-pub(super) enum RoutesError {
+pub enum RoutesError {
+    /// Its namespace cannot be entered.
+    #[error(transparent)]
+    Enter(#[from] EnterError),
     /// The kernel refused something.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
@@ -36,8 +40,16 @@ pub(super) enum RoutesError {
     Unreachable(IpAddr),
 }
 
-/// Replaces a container's routes through gateways. After an error, some may be there.
-pub(super) async fn set(there: &Netlink, routes: &Routes) -> Result<(), RoutesError> {
+/// Replaces a container's routes through gateways.
+///
+/// # Errors
+/// [`RoutesError`]; some may be there then.
+pub async fn set(ns: &NetNs, routes: Routes) -> Result<(), RoutesError> {
+    with_netlink(ns, async move |_, there| replace(&there, &routes).await).await?
+}
+
+/// As [`set`], in the namespace of a socket.
+pub(crate) async fn replace(there: &Netlink, routes: &Routes) -> Result<(), RoutesError> {
     for is_ipv4 in [true, false] {
         let of_family: Vec<_> = routes
             .iter()
@@ -76,8 +88,7 @@ async fn set_family(
         };
         there.replace_route(route).await?;
     }
-    let stays =
-        |route: &RouteMessage| routes.iter().any(|(to, _)| *to == destination_of(route));
+    let stays = |route: &RouteMessage| routes.iter().any(|(to, _)| *to == destination_of(route));
     for route in before.into_iter().filter(|route| !stays(route)) {
         there.del_route(route).await?;
     }
@@ -182,54 +193,50 @@ const PRIORITY: u32 = 6783;
 
 #[cfg(test)]
 mod tests {
-use super::*;
-use crate::testing;
+    use super::*;
+    use crate::testing;
 
-#[test]
-fn a_containers_own_routes_stay_and_count_for_its_own_addresses() {
-    testing::in_namespace(async |netlink, _| {
-        let ip = |words: &str| {
-            let done = std::process::Command::new("ip")
-                .args(words.split(' '))
-                .output();
-            let done = done.unwrap();
-            assert!(done.status.success(), "{words}: {done:?}");
-            String::from_utf8(done.stdout).unwrap()
-        };
-        for (link, addr) in [("ethwe", "10.32.0.5/12"), ("eth0", "172.17.0.2/16")] {
-            netlink.add_bridge(link).await.unwrap();
-            netlink.set_up(link).await.unwrap();
-            ip(&format!("addr add {addr} dev {link}"));
-        }
-        ip("route add default via 172.17.0.1");
-        let before = (ip("rule"), ip("route"));
-        let via = "10.32.0.9".parse().unwrap();
-        let to = |subnet: &str| Routes::from([(subnet.parse().unwrap(), via)]);
-        for subnet in ["10.9.0.0/16", "0.0.0.0/0", "0.0.0.0/0"] {
-            set(&netlink, &to(subnet)).await.unwrap();
-        }
-        for (query, leads) in [
-            ("192.0.2.1", "via 10.32.0.9 dev ethwe"),
-            ("192.0.2.1 from 172.17.0.2", "via 172.17.0.1 dev eth0"),
-            ("172.17.0.9", "dev eth0"),
-            ("10.33.0.1", "dev ethwe"),
-        ] {
-            let found = ip(&format!("route get {query}"));
-            assert!(found.contains(leads), "{query}: {found}");
-        }
-        set(&netlink, &to("10.9.0.0/16")).await.unwrap();
-        assert!(ip("route get 192.0.2.1").contains("via 172.17.0.1"));
-        assert!(ip("route get 10.9.0.1").contains("via 10.32.0.9"));
-        set(&netlink, &Routes::new()).await.unwrap();
-        assert_eq!((ip("rule"), ip("route")), before);
-        assert!(!ip("route show table all").contains("10.32.0.9"));
-        let elsewhere = (
-            "0.0.0.0/0".parse().unwrap(),
-            "10.99.0.1".parse().unwrap(),
-        );
-        let error = set(&netlink, &[elsewhere].into()).await.unwrap_err();
-        assert!(error.to_string().contains("no address in the subnet"));
-    });
-}
-
+    #[test]
+    fn a_containers_own_routes_stay_and_count_for_its_own_addresses() {
+        testing::in_namespace(async |netlink, _| {
+            let ip = |words: &str| {
+                let done = std::process::Command::new("ip")
+                    .args(words.split(' '))
+                    .output();
+                let done = done.unwrap();
+                assert!(done.status.success(), "{words}: {done:?}");
+                String::from_utf8(done.stdout).unwrap()
+            };
+            for (link, addr) in [("ethwe", "10.32.0.5/12"), ("eth0", "172.17.0.2/16")] {
+                netlink.add_bridge(link).await.unwrap();
+                netlink.set_up(link).await.unwrap();
+                ip(&format!("addr add {addr} dev {link}"));
+            }
+            ip("route add default via 172.17.0.1");
+            let before = (ip("rule"), ip("route"));
+            let via = "10.32.0.9".parse().unwrap();
+            let to = |subnet: &str| Routes::from([(subnet.parse().unwrap(), via)]);
+            for subnet in ["10.9.0.0/16", "0.0.0.0/0", "0.0.0.0/0"] {
+                replace(&netlink, &to(subnet)).await.unwrap();
+            }
+            for (query, leads) in [
+                ("192.0.2.1", "via 10.32.0.9 dev ethwe"),
+                ("192.0.2.1 from 172.17.0.2", "via 172.17.0.1 dev eth0"),
+                ("172.17.0.9", "dev eth0"),
+                ("10.33.0.1", "dev ethwe"),
+            ] {
+                let found = ip(&format!("route get {query}"));
+                assert!(found.contains(leads), "{query}: {found}");
+            }
+            replace(&netlink, &to("10.9.0.0/16")).await.unwrap();
+            assert!(ip("route get 192.0.2.1").contains("via 172.17.0.1"));
+            assert!(ip("route get 10.9.0.1").contains("via 10.32.0.9"));
+            replace(&netlink, &Routes::new()).await.unwrap();
+            assert_eq!((ip("rule"), ip("route")), before);
+            assert!(!ip("route show table all").contains("10.32.0.9"));
+            let elsewhere = ("0.0.0.0/0".parse().unwrap(), "10.99.0.1".parse().unwrap());
+            let error = replace(&netlink, &[elsewhere].into()).await.unwrap_err();
+            assert!(error.to_string().contains("no address in the subnet"));
+        });
+    }
 }
