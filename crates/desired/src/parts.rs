@@ -136,6 +136,7 @@ pub struct Containers {
     /// Their interfaces, by the names of the host's ends. One that is deleted while it is listed here is made again.
     pub ports: BTreeMap<String, ContainerPort>,
     /// The services, for the containers of the default network; `None` if there never was one, so that none has a table.
+    /// A new container has its table when the part is applied; a change that takes seconds may reach the others later.
     pub services: Option<ServiceRules>,
 }
 

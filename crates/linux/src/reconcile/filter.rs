@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tracing::info;
 use weft_desired::nft::Table;
 use weft_desired::tables::{expose, router_advertisements};
@@ -69,11 +70,14 @@ impl Reconcile for Filter {
         let passing = results
             .into_iter()
             .fold(Ok(Forwarding::NotFiltered), forward::both);
-        if forward::both(exposing.clone(), passing.clone()) == Ok(Forwarding::NowAccepted) {
-            info!("the host's packet filter lets frames pass");
-        }
-
+        let has_changed =
+            exposing == Ok(Forwarding::NowAccepted) || passing == Ok(Forwarding::NowAccepted);
         let mut outcome = Outcome::of(passing.err());
+        if has_changed {
+            info!("the host's packet filter lets frames pass");
+            // A flush of the legacy filter would restore the state that was noted, and go unseen.
+            outcome.next = Some(Instant::now() + *Self::PACE.rest.start());
+        }
         outcome
             .trouble
             .extend(exposing.err().map(|why| trouble(Subject::Exposed, &why)));

@@ -77,6 +77,8 @@ pub(super) struct Container {
     pub(super) services: Setting<Arc<Services>>,
     /// What is wrong with the interface, as a complete warning.
     pub(super) trouble: Option<String>,
+    /// When its namespace was entered last; `None` for a new container, whose attach may be waiting.
+    pub(super) entered: Option<Instant>,
     /// When its link was first seen, and since when it is missing.
     appeared: Instant,
     missing: Option<Instant>,
@@ -84,10 +86,14 @@ pub(super) struct Container {
     checked: (Instant, Option<u32>),
     /// The interface as it was when nothing was missing; `None` if weft did not make it.
     whole: Option<Restored>,
+    /// Whether its link was made again, and the new one has not been seen yet.
+    is_reattached: bool,
     backoff: RepairBackoff,
     writer: TableWriter,
     /// The services that were written last.
     written: Option<Arc<Services>>,
+    /// The marks that they no longer give, whose flows the kernel still tracks.
+    retired_marks: Vec<u32>,
 }
 
 impl Container {
@@ -98,13 +104,16 @@ impl Container {
             routes: Setting::new(port.index),
             services: Setting::new(port.index),
             trouble: None,
+            entered: None,
             appeared: Instant::now(),
             missing: None,
             checked: (Instant::now(), port.carrier_changes),
             whole: None,
+            is_reattached: false,
             backoff: RepairBackoff::default(),
             writer: TableWriter::new(service::TABLE),
             written: None,
+            retired_marks: Vec::new(),
             port,
         }
     }
@@ -116,9 +125,14 @@ impl Container {
             return;
         };
         self.missing = None;
+        // A pair that is being deleted has no other end.
+        if port.index == self.port.index && port.far.is_none() && self.whole.is_some() {
+            return;
+        }
         if (port.index, port.far) != (self.port.index, self.port.far) {
-            // The name is the same, but the namespace may be another.
+            // The name is the same, but unless the link was restored, the namespace may be another.
             *self = Self {
+                location: self.location.take().filter(|_| self.is_reattached),
                 other_links: std::mem::take(&mut self.other_links),
                 whole: self.whole.take(),
                 backoff: std::mem::take(&mut self.backoff),
@@ -204,6 +218,7 @@ impl Container {
             }
             return self.fail_settings(&error.to_string());
         }
+        self.entered = Some(Instant::now());
         if let Some(services) = self.services.due().cloned() {
             let written = self.write_services(&services, batches);
             self.services.note(
@@ -256,12 +271,23 @@ impl Container {
         }
         self.writer.sync_shared(services.table.as_ref(), batches)?;
         if let Some(before) = self.written.replace(services.clone()) {
-            // Otherwise a client with a fixed source port would keep sending to a backend that is gone.
-            for mark in before.marks.difference(&services.marks) {
-                nftables::forget_flows(*mark);
-            }
+            self.retired_marks
+                .extend(before.marks.difference(&services.marks));
         }
         Ok(())
+    }
+
+    /// Has the kernel forget the flows to backends that are gone: a client with a fixed source port would keep sending there.
+    pub(super) fn forget_flows(&mut self, tour: &Tour) {
+        let marks = std::mem::take(&mut self.retired_marks);
+        let ns = self
+            .location
+            .as_ref()
+            .filter(|_| !marks.is_empty())
+            .and_then(Location::open);
+        if ns.is_some_and(|ns| tour.enter(&ns).is_ok()) {
+            marks.into_iter().for_each(nftables::forget_flows);
+        }
     }
 
     async fn check_interface(&mut self, host: &Netlink, there: &Netlink, name: &str, mtu: u32) {
@@ -286,7 +312,10 @@ impl Container {
                     // Routes go with the addresses that they lead from.
                     self.routes.hasten();
                 }
-                self.whole = restored;
+                // One that was deleted just now is made again from what it was.
+                if restored.is_some() || matches!(there.link_at(index).await, Ok(Some(_))) {
+                    self.whole = restored;
+                }
             }
             Err(error) => {
                 self.backoff.note(name, now);
@@ -329,10 +358,13 @@ impl Container {
         };
         self.backoff.note(name, now);
         match attach_again(&ns, &spec).await {
-            Ok(true) => info!(
-                container = spec.note,
-                "restored: the interface {}", spec.ifname
-            ),
+            Ok(true) => {
+                info!(
+                    container = spec.note,
+                    "restored: the interface {}", spec.ifname
+                );
+                self.is_reattached = true;
+            }
             Ok(false) => return false,
             Err(error) => self.lacks(&error.to_string()),
         }

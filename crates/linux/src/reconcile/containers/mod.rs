@@ -97,7 +97,7 @@ impl Reconcile for Containers {
         let namespaces = self.namespaces(spec);
         let visits = self.plan(&namespaces);
         self.locate(&visits).await;
-        self.visit(&visits);
+        let is_unfinished = self.visit(&visits);
         for (name, _) in visits.iter().filter(|(_, visit)| visit.interface) {
             self.keep_mac(name, spec).await;
         }
@@ -112,7 +112,10 @@ impl Reconcile for Containers {
         let round = (!self.known.is_empty()).then_some(self.next_round);
         Outcome {
             trouble: self.trouble(&namespaces),
-            next: urgent.chain(round).min(),
+            next: urgent
+                .chain(round)
+                .chain(is_unfinished.then(Instant::now))
+                .min(),
             is_deferred: false,
         }
     }
@@ -163,7 +166,10 @@ impl Containers {
             container.follow(port);
         }
         for (name, port) in ports {
-            self.known.insert(name.to_owned(), Container::new(port));
+            let mut container = Container::new(port);
+            // Those of an earlier run are not waited for.
+            container.entered = (self.reported_ports.version == 0).then(Instant::now);
+            self.known.insert(name.to_owned(), container);
         }
         for name in replugged {
             self.keep_mac(&name, spec).await;
@@ -302,27 +308,40 @@ impl Containers {
         }
     }
 
-    fn visit(&mut self, visits: &BTreeMap<String, Visit>) {
-        if visits.is_empty() {
-            return;
+    /// Visits new containers, then the others in turn until the time slice ends; returns whether any have to wait.
+    fn visit(&mut self, visits: &BTreeMap<String, Visit>) -> bool {
+        let mut due: Vec<_> = self
+            .known
+            .iter_mut()
+            .filter_map(|(name, container)| Some((name, container, *visits.get(name)?)))
+            .collect();
+        if due.is_empty() {
+            return false;
         }
-        let (known, mtu) = (&mut self.known, self.config.mtu);
+        due.sort_by_key(|(_, container, _)| container.entered);
+        let (mtu, until) = (self.config.mtu, Instant::now() + TIME_SLICE);
         let toured = Tour::run(async |tour| {
-            let batches = Batches::default();
-            for (name, visit) in visits {
-                if let Some(container) = known.get_mut(name) {
-                    container.visit(tour, name, *visit, mtu, &batches).await;
+            let (batches, mut is_cut_short) = (Batches::default(), false);
+            for (name, container, visit) in &mut due {
+                is_cut_short = container.entered.is_some() && until <= Instant::now();
+                if is_cut_short {
+                    break;
                 }
+                container.visit(tour, name, *visit, mtu, &batches).await;
             }
+            // Only now, because closing any socket right after a transaction takes milliseconds.
+            drop(batches);
+            for (_, container, _) in &mut due {
+                container.forget_flows(tour);
+            }
+            is_cut_short
         });
-        if let Err(error) = toured {
-            for (_, container) in known
-                .iter_mut()
-                .filter(|(name, _)| visits.contains_key(*name))
-            {
+        toured.unwrap_or_else(|error| {
+            for (_, container, _) in due {
                 container.fail_settings(&error.to_string());
             }
-        }
+            false
+        })
     }
 
     /// Reports ports and other links if they changed; ports also after each list, by which the peer ends attaches that
@@ -384,6 +403,9 @@ impl Containers {
 
 /// The time between two rounds of routine checks.
 const ROUND: Duration = Duration::from_secs(1);
+/// How long containers are visited before new ones get their turn. A change of services reaches hundreds in that time;
+/// reading or writing a whole table of hundreds of services takes some 20 ms in each.
+const TIME_SLICE: Duration = Duration::from_secs(2);
 /// The most interfaces that are checked in one run: a check takes a millisecond or two.
 const CHECKS_AT_ONCE: usize = 8;
 /// How often all links are listed.
