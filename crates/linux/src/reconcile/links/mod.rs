@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::{debug, warn};
+use tracing::debug;
 use weft_api::Cidr;
 use weft_desired::{self as desired, LinkNames, Report, Subject, Trouble, Versioned};
 use weft_wire::NetworkKey;
@@ -103,6 +103,8 @@ pub(super) struct Links {
     taps: watch::Sender<Taps>,
     /// The networks whose links cannot be made, with the reason and the time of the next attempt.
     failed: BTreeMap<NetworkKey, (String, Instant)>,
+    /// Warnings about links that could not be removed, by their names.
+    unremoved: BTreeMap<String, String>,
     repairs: Repairs,
     /// The version of the last run, and the host's addresses as last reported.
     version: u64,
@@ -130,6 +132,7 @@ impl Links {
             published,
             taps,
             failed: BTreeMap::new(),
+            unremoved: BTreeMap::new(),
             version: 0,
             addresses: None,
         }
@@ -215,10 +218,14 @@ impl Links {
     }
 
     /// Deletes those of a network's links that weft made, whatever is attached to them.
-    async fn remove(&self, switch: &Switch) {
+    async fn remove(&mut self, switch: &Switch) {
         for link in [&switch.tap, &switch.bridge.name] {
             if let Err(error) = ownership::remove(&self.netlink, link).await {
-                warn!("the link {link} is no longer needed, but cannot be removed: {error}");
+                let why =
+                    format!("the link {link} is no longer needed, but cannot be removed: {error}");
+                self.unremoved.insert(link.clone(), why);
+            } else {
+                self.unremoved.remove(link);
             }
         }
     }
@@ -280,7 +287,12 @@ impl Reconcile for Links {
             self.failed.clear();
         }
         self.set_networks(&spec.networks).await;
-        let mut outcome = Outcome::of(self.failed.values().map(|(why, _)| why));
+        let mut outcome = Outcome::of(
+            self.failed
+                .values()
+                .map(|(why, _)| why)
+                .chain(self.unremoved.values()),
+        );
         outcome
             .trouble
             .extend(self.set_exposed(&spec.exposed).await);
