@@ -92,6 +92,8 @@ enum LabCommand {
     Mend(wires::WireArgs),
     #[command(hide = true)]
     RunAs(take_place::RunAsArgs),
+    #[command(hide = true)]
+    Rewire(wires::RewireArgs),
 }
 
 /// Runs `weft lab` and returns the exit code: 0 on success, 1 on failure, 3 if the lab is already up; for `exec`, the
@@ -106,6 +108,7 @@ pub fn run(args: LabArgs) -> ExitCode {
         Some(LabCommand::Ping(args)) => ping::run(&args),
         Some(LabCommand::Cut(args)) => succeed(wires::cut(&args)),
         Some(LabCommand::Mend(args)) => succeed(wires::mend(&args)),
+        Some(LabCommand::Rewire(args)) => succeed(wires::rewire(&args)),
         Some(LabCommand::RunAs(args)) => succeed(take_place::run_as(&args)),
     };
     result.unwrap_or_else(|error| {

@@ -55,7 +55,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<()> {
         lab: args.lab.name.to_string(),
         pid: lab.record.pid,
         hosts: (1..=lab.layout().hosts).map(|n| host(&lab, n)).collect(),
-        // Without nft nothing can have been cut.
+        // A LAN that is gone has no cuts.
         cuts: wires::cuts(&lab)
             .unwrap_or_default()
             .iter()

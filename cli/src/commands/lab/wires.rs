@@ -5,14 +5,20 @@
 //! are always those in force.
 
 use std::collections::BTreeSet;
-use std::io::Write;
-use std::process::Stdio;
+use std::fs::File;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::Duration;
 
-use anyhow::{Context, Error, Result, bail};
-use serde::Deserialize;
+use anyhow::{Result, bail};
+use weft_desired::nft::{Chain, Family, Field, Hook, Rule, Set, Table, TableId, Type, Value};
+use weft_linux::files::try_lock;
+use weft_linux::nftables::{self, TableWriter};
 
 use super::layout::Place;
 use super::running::Lab;
+use super::say;
+use super::spawn_place::OURSELVES;
 
 /// Cut two hosts off from each other on the virtual LAN, or mend that
 #[derive(Debug, clap::Args)]
@@ -25,46 +31,54 @@ pub(crate) struct WireArgs {
     other: Place,
 }
 
-/// Frames are dropped where the bridge passes them on, whatever they carry.
-const TABLE: &str = "add table bridge lab
-add set bridge lab cuts { type ifname . ifname; }
-add chain bridge lab forward { type filter hook forward priority 0; }
-flush chain bridge lab forward
-add rule bridge lab forward iifname . oifname @cuts drop
-";
+/// Runs on the LAN: changes its cuts, and prints them
+#[derive(Debug, clap::Args)]
+pub(crate) struct RewireArgs {
+    /// The hosts to cut off from each other
+    #[arg(long, num_args = 2)]
+    cut: Vec<Place>,
+    /// The hosts to connect again
+    #[arg(long, num_args = 2)]
+    mend: Vec<Place>,
+}
+
+const TABLE: TableId = TableId::new(Family::Bridge, "lab");
+const CUTS: &str = "cuts";
 
 /// Cuts the wire between two hosts. A wire that is cut already stays so.
 pub(crate) fn cut(args: &WireArgs) -> Result<()> {
-    let lab = Lab::find(&args.lab.name)?;
-    let pair = pair(&lab, args)?;
-    apply(
-        &lab,
-        &format!("{TABLE}add element bridge lab cuts {pair}\n"),
-    )
+    change(&Lab::find(&args.lab.name)?, "--cut", args)
 }
 
 /// Mends the wire between two hosts.
 pub(crate) fn mend(args: &WireArgs) -> Result<()> {
     let lab = Lab::find(&args.lab.name)?;
-    let pair = pair(&lab, args)?;
+    check(&lab, args)?;
     let (one, other) = (args.one, args.other);
     if !cuts(&lab)?.contains(&ordered(one, other)) {
         bail!("the wire between {one} and {other} is not cut");
     }
-    apply(&lab, &format!("delete element bridge lab cuts {pair}\n"))
+    change(&lab, "--mend", args)
 }
 
 /// The pairs of hosts whose wire is cut, in order.
 pub(crate) fn cuts(lab: &Lab) -> Result<Vec<(Place, Place)>> {
-    let tables = nft(lab, &["nft", "list", "tables", "bridge"], "")?;
-    if !tables.lines().any(|line| line.trim() == "table bridge lab") {
-        return Ok(Vec::new());
-    }
-    let list = ["nft", "-j", "list", "set", "bridge", "lab", "cuts"];
-    read_cuts(&nft(lab, &list, "")?)
+    let printed = lab.run(Place::Lan, &[OURSELVES, "lab", "rewire"])?;
+    let pairs = printed.lines().filter_map(|line| line.split_once(' '));
+    Ok(pairs.filter_map(|(one, other)| parse(one, other)).collect())
 }
 
-fn pair(lab: &Lab, args: &WireArgs) -> Result<String> {
+fn change(lab: &Lab, flag: &str, args: &WireArgs) -> Result<()> {
+    check(lab, args)?;
+    let (one, other) = (args.one.to_string(), args.other.to_string());
+    lab.run(
+        Place::Lan,
+        &[OURSELVES, "lab", "rewire", flag, &one, &other],
+    )
+    .map(drop)
+}
+
+fn check(lab: &Lab, args: &WireArgs) -> Result<()> {
     for place in [args.one, args.other] {
         if !matches!(place, Place::Host(_)) || !lab.layout().has(place) {
             bail!(
@@ -76,91 +90,56 @@ fn pair(lab: &Lab, args: &WireArgs) -> Result<String> {
     if args.one == args.other {
         bail!("a wire has two ends: give two different hosts");
     }
-    let (one, other) = (args.one, args.other);
-    Ok(format!(
-        "{{ \"{one}\" . \"{other}\", \"{other}\" . \"{one}\" }}"
-    ))
+    Ok(())
+}
+
+/// Changes the cuts of this network namespace, and prints them.
+pub(crate) fn rewire(args: &RewireArgs) -> Result<()> {
+    // Of two commands at once, neither may undo the other's change.
+    let namespace = File::open("/proc/self/ns/net")?;
+    while !try_lock(&namespace)? {
+        sleep(Duration::from_millis(10));
+    }
+    let elements = nftables::elements(TABLE, CUTS)?;
+    let pairs = elements.iter().filter_map(|element| {
+        let [Value::Ifname(one), Value::Ifname(other)] = &element.key[..] else {
+            return None;
+        };
+        parse(one, other)
+    });
+    let mut cuts: BTreeSet<_> = pairs.collect();
+    let is_cut = matches!(args.cut[..], [one, other] if cuts.insert(ordered(one, other)));
+    let is_mended = matches!(args.mend[..], [one, other] if cuts.remove(&ordered(one, other)));
+    if is_cut || is_mended {
+        TableWriter::new(TABLE).sync(Some(&Arc::new(table(&cuts))))?;
+    }
+    let lines: Vec<_> = cuts
+        .iter()
+        .map(|(one, other)| format!("{one} {other}"))
+        .collect();
+    Ok(say::line(&lines.join("\n"))?)
+}
+
+/// Drops frames where the bridge passes them on, whatever they carry.
+fn table(cuts: &BTreeSet<(Place, Place)>) -> Table {
+    let mut set = Set::new([Type::Ifname; 2]);
+    for (one, other) in cuts {
+        set.insert([one, other].map(|place| place.to_string().into()));
+        set.insert([other, one].map(|place| place.to_string().into()));
+    }
+    let rule = Rule::new()
+        .in_set([Field::Iifname, Field::Oifname], CUTS)
+        .drop();
+    let mut table = Table::new(TABLE);
+    table.add_set(CUTS, set);
+    table.add_chain("forward", Chain::filter(Hook::Forward, 0, [rule]));
+    table
+}
+
+fn parse(one: &str, other: &str) -> Option<(Place, Place)> {
+    Some(ordered(one.parse().ok()?, other.parse().ok()?))
 }
 
 fn ordered(one: Place, other: Place) -> (Place, Place) {
     (one.min(other), one.max(other))
-}
-
-fn apply(lab: &Lab, script: &str) -> Result<()> {
-    nft(lab, &["nft", "-f", "-"], script).map(drop)
-}
-
-fn nft(lab: &Lab, words: &[&str], input: &str) -> Result<String> {
-    let mut child = lab.spawn(Place::Lan, words, Stdio::piped())?;
-    if let Some(mut to) = child.stdin.take() {
-        // If nft exited early the write fails, and its output explains why.
-        let _ = to.write_all(input.as_bytes());
-    }
-    let output = child.wait_with_output().context("cannot wait for nft")?;
-    match output.status.code() {
-        Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        Some(127) => bail!(
-            "wires are cut by the nft program, which is not installed: `apt-get install nftables`"
-        ),
-        Some(_) | None => bail!(
-            "nft failed: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        ),
-    }
-}
-
-#[derive(Deserialize)]
-struct Listing {
-    nftables: Vec<Item>,
-}
-
-#[derive(Deserialize)]
-struct Item {
-    set: Option<Set>,
-}
-
-#[derive(Deserialize)]
-struct Set {
-    #[serde(default)]
-    elem: Vec<Element>,
-}
-
-#[derive(Deserialize)]
-struct Element {
-    concat: (String, String),
-}
-
-fn read_cuts(json: &str) -> Result<Vec<(Place, Place)>> {
-    let listing: Listing = serde_json::from_str(json).context("cannot read what nft lists")?;
-    let place = |name: &str| name.parse::<Place>().map_err(Error::msg);
-    let sets = listing.nftables.into_iter().filter_map(|item| item.set);
-    let mut pairs = BTreeSet::new();
-    for element in sets.flat_map(|set| set.elem) {
-        let (one, other) = element.concat;
-        pairs.insert(ordered(place(&one)?, place(&other)?));
-    }
-    Ok(pairs.into_iter().collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn both_ways_of_a_wire_are_one_cut() {
-        let json = r#"{"nftables": [{"metainfo": {"version": "1.0.6"}}, {"set": {"family": "bridge", "name": "cuts",
-            "table": "lab", "type": ["ifname", "ifname"], "handle": 1,
-            "elem": [{"concat": ["host3", "host1"]}, {"concat": ["host1", "host3"]}, {"concat": ["host1", "host2"]}]}}]}"#;
-        let [a, b, c] = [1, 2, 3].map(Place::Host);
-        assert_eq!(read_cuts(json).unwrap(), [(a, b), (a, c)]);
-    }
-
-    #[test]
-    fn a_set_without_elements_is_no_cut() {
-        assert_eq!(
-            read_cuts(r#"{"nftables": [{"set": {"name": "cuts"}}]}"#).unwrap(),
-            []
-        );
-        assert!(read_cuts("{").is_err());
-    }
 }
