@@ -308,7 +308,7 @@ fn nothing_is_damaged_or_doubled_while_frames_change_ways() {
 }
 
 /// Asserts that VXLAN packets which c1 sends to its host with host 2's address do not reach c2.
-pub(super) fn spoofing_fails(lab: &Lab) {
+fn spoofing_fails(lab: &Lab) {
     carried(lab, Overlay::Fastdp, TAKEN);
     let host2 = lab.ok("host1", &["getent", "ahostsv4", "host2"]);
     let host2 = host2.split_whitespace().next().unwrap();

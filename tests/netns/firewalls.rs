@@ -61,24 +61,6 @@ fn an_exposed_host_is_open_to_the_outside_and_shut_to_dockers_bridge() {
 }
 
 #[test]
-fn frames_pass_where_the_tool_for_nftables_has_no_json() {
-    if !possible() {
-        return;
-    }
-    let lab = Lab::bare("plain-nft", 2, 1);
-    let tool = "mkdir -p /run/tools; printf '%s\\n' '#!/bin/sh' 'case \"$*\" in *-j*) exit 1;; esac' 'exec /usr/sbin/nft \"$@\"' >/run/tools/nft; chmod +x /run/tools/nft
-sysctl -qw net.bridge.bridge-nf-call-iptables=1
-nft add table inet people; nft 'add chain inet people f { type filter hook forward priority 0; policy drop; }'";
-    lab.ok("host1", &["sh", "-ec", tool]);
-    let launch = "PATH=/run/tools:$PATH weft launch";
-    lab.ok("host1", &["sh", "-ec", launch]);
-    lab.ok("host2", &["weft", "launch", "host1"]);
-    let attached = lab.ok("host2", &["weft", "attach", "netns:c2"]);
-    lab.ok("host1", &["weft", "attach", "netns:c1"]);
-    lab.pings("c1", attached.trim(), SOON);
-}
-
-#[test]
 fn a_bridge_whose_settings_cannot_be_written_ignores_routers_all_the_same() {
     if !possible() {
         return;

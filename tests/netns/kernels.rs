@@ -4,9 +4,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use serde_json::json;
 use weft_api::report::Overlay;
 
-use super::fast_datapath::{TAKEN, TRUST, carried, spoofing_fails};
+use super::fast_datapath::{TAKEN, TRUST, carried};
+use super::policies::apply;
 use super::support::{Lab, SOON, ensure, eventually, possible, run};
 use super::tool::Tool;
 
@@ -29,51 +31,84 @@ fn a_tap_that_somebody_removed_is_there_again_and_carries_frames() {
     lab.pings("c1", "c2", SOON);
 }
 
-#[test]
-fn an_nft_without_json_keeps_strangers_out_as_well() {
-    if !possible() {
-        return;
-    }
-    let lab = Lab::bare("nojson", 2, 1);
-    let launch = [&["weft", "launch"], &TRUST[..]].concat();
-    let tool = Tool::new(
-        "case \"$*\" in *-j*) echo 'Error: JSON support not compiled-in' >&2; exit 1;; esac",
-    );
-    run(&mut tool.before_others(&lab, &launch)).success();
-    lab.ok(
-        "host2",
-        &[&["weft", "launch"], &TRUST[..], &["host1"]].concat(),
-    );
-    carried(&lab, Overlay::Fastdp, TAKEN);
-    let rules = lab.ok("host1", &["nft", "list", "table", "inet", "weft"]);
-    assert!(rules.contains("udp dport 6784 counter"), "{rules}");
-    // They were written when host 2 was let in, and not again and again since.
-    let before = tool.scripts();
-    thread::sleep(Duration::from_secs(1));
-    assert_eq!(tool.scripts(), before);
-    assert!(before <= 4, "{before} scripts");
-    let log = lab.ok("host1", &["cat", "/var/lib/weft/weft.log"]);
-    assert!(!log.contains("took away"), "{log}");
-}
+/// Replaces `nft` in a place by a program that only notes that it was called; the real one stays as `/run/nft`.
+const HIDE_NFT: &str = r#"
+real=$(PATH=$PATH:/usr/sbin command -v nft)
+touch /run/nft; mount --bind "$real" /run/nft
+printf '#!/bin/sh\necho "$*" >>/run/nft-calls; exit 127\n' >/run/no-nft; chmod +x /run/no-nft
+mount --bind /run/no-nft "$real"
+"#;
+
+/// A filter of iptables that sees bridged frames and drops them.
+const DROPPING_FILTER: &str =
+    "sysctl -qw net.bridge.bridge-nf-call-iptables=1; iptables-nft -P FORWARD DROP";
 
 #[test]
-fn a_kernel_that_checks_reverse_paths_only_before_routing_stops_spoofing_too() {
+fn no_feature_needs_the_nft_program_and_it_loads_what_it_lists() {
     if !possible() {
         return;
     }
-    let lab = Lab::bare("oldfib", 2, 2);
-    let launch = [&["weft", "launch"], &TRUST[..]].concat();
-    let tool = Tool::new(
-        r#"[ "$1" = -f ] && { sed '/ weft fast .* fib /s/^/refused /' | PATH=/usr/sbin:/sbin nft -f -; exit; }"#,
+    let lab = Lab::bare("no-nft", 3, 1);
+    let sh = |host, script: &str| lab.ok(host, &["sh", "-ec", script]);
+    let firewall = "sysctl -qw net.bridge.bridge-nf-call-iptables=1
+        nft 'table inet people { chain f { type filter hook forward priority 0; policy drop; }; }'";
+    let launch = format!(
+        "weft launch --ipalloc-range=10.32.0.0/16,fd57:1::/64 {}",
+        TRUST.join(" ")
     );
-    run(&mut tool.before_others(&lab, &launch)).success();
-    lab.ok("host2", &[&launch[..], &["host1"]].concat());
-    for container in ["netns:c1", "netns:c2"] {
-        lab.ok("host1", &["weft", "attach", container]);
+    sh(
+        "host1",
+        &format!("{firewall}{HIDE_NFT}{launch}; ip route add default via 198.18.0.3"),
+    );
+    sh("host2", &format!("{firewall}{HIDE_NFT}{launch} host1"));
+    sh("host1", "weft attach --name c1 --label app=client netns:c1");
+    sh("host2", "weft attach --name c2 --label app=web netns:c2");
+    let _servers = ["c2", "host3"].map(|place| lab.helper(place, &["service-serve"]));
+    let answers = |from, to: &str, client: &str| {
+        eventually(&format!("{from} reaches {to}"), SOON, || {
+            let said = lab.task(from, &["service-call", to, "1"]).concat();
+            ensure(said.contains(&format!(" {client}")), said)
+        });
+    };
+
+    carried(&lab, Overlay::Fastdp, TAKEN);
+    sh(
+        "host1",
+        "weft service add web --port 80:8080 --port 80:8080/udp --label app=web --address 10.32.7.7/16",
+    );
+    answers("c1", "10.32.7.7:80", "10.32.");
+    sh(
+        "host1",
+        "weft gateway add out --address 198.18.0.77 --host host1 --for app=client --to 198.18.0.3/32",
+    );
+    answers("c1", "198.18.0.3:8080", "198.18.0.77");
+    sh("host1", "weft expose");
+    answers("host1", "10.32.7.7:80", "10.32.");
+
+    let app = |name| json!({ "matchLabels": { "app": name } });
+    let from = json!([{ "podSelector": app("client") }, { "ipBlock": { "cidr": "192.0.2.0/24" } }]);
+    let ingress = json!([{ "from": from, "ports": [{ "port": 8080, "endPort": 8081 }] }]);
+    apply(
+        &lab,
+        "host1",
+        &json!({ "podSelector": app("web"), "ingress": ingress }),
+    );
+    eventually("a ping is denied", SOON, || {
+        let is_dropped = lab.ping("c1", "c2").is_err();
+        let denied = sh("host2", "weft policy denied");
+        ensure(is_dropped && denied.contains("icmp"), denied)
+    });
+    answers("c1", "10.32.7.7:80", "10.32.");
+
+    for host in ["host1", "host2"] {
+        // Without its router, a host has no owned table, which no other program could load.
+        lab.crash(host);
+        sh(
+            host,
+            "/run/nft list ruleset >/run/saved; /run/nft flush ruleset; /run/nft -f /run/saved",
+        );
+        assert_eq!(sh(host, "cat /run/nft-calls 2>/dev/null || true"), "");
     }
-    spoofing_fails(&lab);
-    let rules = lab.ok("host1", &["nft", "list", "table", "inet", "weft"]);
-    assert!(rules.contains("hook prerouting"), "{rules}");
 }
 
 #[test]
@@ -82,12 +117,14 @@ fn a_large_rule_set_that_keeps_changing_is_not_listed_without_rest() {
         return;
     }
     let lab = Lab::bare("churn", 1, 0);
-    let tool = Tool::new("[ \"$*\" = 'list chains' ] && sleep 1");
+    lab.ok("host1", &["sh", "-ec", DROPPING_FILTER]);
+    let listing = "-w 5 -S FORWARD";
+    let tool = Tool::new(&format!("[ \"$*\" = '{listing}' ] && sleep 1"));
     run(&mut tool.before_others(&lab, &["weft", "launch"])).success();
-    let (before, began) = (tool.calls("list chains"), Instant::now());
+    let (before, began) = (tool.calls(listing), Instant::now());
     let churn = "for n in $(seq 100); do nft add table ip other$n; sleep 0.1; done";
     lab.ok("host1", &["sh", "-ec", churn]);
-    let listings = tool.calls("list chains") - before;
+    let listings = tool.calls(listing) - before;
     // Each takes a second and is followed by three of rest.
     let most = 2 + began.elapsed().as_secs() / 4;
     assert!(
@@ -102,10 +139,9 @@ fn a_reset_waits_for_the_rule_that_a_stopping_router_still_writes() {
         return;
     }
     let lab = Lab::bare("laterule", 1, 0);
-    let firewall = "add table bridge own; add chain bridge own forward { type filter hook forward priority 0; policy drop; }";
-    lab.ok("host1", &["nft", firewall]);
+    lab.ok("host1", &["sh", "-ec", DROPPING_FILTER]);
     let tool = Tool::new(
-        r#"[ "$1" = insert ] && mkdir "${0%/*}/once" && echo asleep >>"${0%/*}/calls" && sleep 1"#,
+        r#"[ "$3" = -I ] && mkdir "${0%/*}/once" && echo asleep >>"${0%/*}/calls" && sleep 1"#,
     );
     run(&mut tool.before_others(&lab, &["weft", "launch"])).success();
     eventually("the router writes a rule", SOON, || {
@@ -119,11 +155,11 @@ fn a_reset_waits_for_the_rule_that_a_stopping_router_still_writes() {
 }
 
 #[test]
-fn a_slow_nft_keeps_nobody_waiting() {
+fn a_slow_iptables_keeps_nobody_waiting() {
     if !possible() {
         return;
     }
-    let lab = Lab::bare("slownft", 3, 1);
+    let lab = Lab::bare("slowtool", 3, 1);
     let launch = [&["weft", "launch"], &TRUST[..]].concat();
     let tool = Tool::with_brake();
     run(&mut tool.before_others(&lab, &launch)).success();

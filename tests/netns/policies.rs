@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::support::{Lab, SOON, ensure, eventually, possible, run};
-use super::tool::Tool;
+use super::support::{Lab, SOON, ensure, eventually, possible};
 
 /// Containers, two on each host, and their roles.
 const ROLES: [(&str, &str, &str); 4] = [
@@ -159,14 +158,21 @@ fn where_rules_cannot_be_what_policies_select_stays_off_the_network() {
     }
     let lab = Lab::bare("policy-nft", 2, 2);
     lab.ok("host1", &["weft", "launch"]);
-    let broken = "mkdir -p /run/tools; printf '#!/bin/sh\\necho no such thing in this kernel >&2; exit 1\\n' >/run/tools/nft; chmod +x /run/tools/nft; PATH=/run/tools:$PATH weft launch host1";
-    lab.ok("host2", &["sh", "-c", broken]);
+    // No other program may change a table while its owner runs.
+    let broken =
+        "(echo 'add table bridge weft_policy { flags owner; }'; exec sleep 300) | setsid nft -i &
+        until nft list tables | grep -q weft_policy; do sleep 0.1; done";
+    lab.ok(
+        "host2",
+        &["sh", "-c", &format!("exec >/dev/null 2>&1; {broken}")],
+    );
+    lab.ok("host2", &["weft", "launch", "host1"]);
     lab.ok("host1", &["weft", "attach", "--name", "c1", "netns:c1"]);
     let db = json!({ "podSelector": { "matchLabels": { "role": "db" } } });
     apply(&lab, "host1", &db);
     eventually("the other host says why", SOON, || {
         let status = lab.ok("host2", &["weft", "status"]);
-        let says = status.contains("policies are not in force on this host: `nft` ended with");
+        let says = status.contains("policies are not in force on this host: the nftables table");
         ensure(says, status)
     });
     let refused = lab.exec(
@@ -178,7 +184,7 @@ fn where_rules_cannot_be_what_policies_select_stays_off_the_network() {
         why.contains("cannot attach a container until its labels are stored"),
         "{why}"
     );
-    assert!(why.contains("no such thing in this kernel"), "{why}");
+    assert!(why.contains("no other program may own the table"), "{why}");
     assert_eq!(lab.ok("host2", &["weft", "ps", "netns:c3"]), "");
     // All others go on.
     lab.ok("host2", &["weft", "attach", "netns:c4"]);
@@ -186,23 +192,29 @@ fn where_rules_cannot_be_what_policies_select_stays_off_the_network() {
 }
 
 #[test]
-fn rules_are_written_once_and_put_back_by_an_nft_that_does_not_print_all() {
+fn rules_are_written_once_and_put_back() {
     if !possible() {
         return;
     }
     let lab = Lab::bare("policy-old", 1, 1);
-    // As before nftables 0.9.1.
-    let tool = Tool::new("case \" $* \" in *' -t '*) echo 'invalid option' >&2; exit 1;; esac");
-    run(&mut tool.before_others(&lab, &["weft", "launch"])).success();
+    lab.ok("host1", &["weft", "launch"]);
     let there = || lab.ok("host1", &["nft", "list", "tables"]);
     let is_there = || ensure(there().contains("weft_policy"), there());
     let all = json!({ "podSelector": {} });
     apply(&lab, "host1", &all);
     eventually("the rules are there", SOON, is_there);
+    // A rule that is written again gets a new handle.
+    let handles = || {
+        lab.ok(
+            "host1",
+            &["nft", "-a", "list", "table", "bridge", "weft_policy"],
+        )
+    };
     thread::sleep(Duration::from_secs(2));
-    let before = tool.scripts();
+    let before = handles();
+    lab.ok("host1", &["nft", "add", "table", "inet", "unrelated"]);
     thread::sleep(Duration::from_secs(2));
-    assert_eq!(tool.scripts(), before);
+    assert_eq!(handles(), before);
     let delete = ["nft", "delete", "table", "bridge", "weft_policy"];
     lab.ok("host1", &delete);
     eventually("the rules are back", SOON, is_there);

@@ -1,4 +1,4 @@
-//! An `nft` that does something of its own first, and notes how it was called.
+//! An `iptables-nft` that does something of its own first, and notes how it was called.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -16,9 +16,9 @@ impl Tool {
     /// `first` is what it does first, in shell.
     pub(crate) fn new(first: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let program = folder.path().join("nft");
+        let program = folder.path().join("iptables-nft");
         let script = format!(
-            "#!/bin/sh\necho \"$*\" >>\"${{0%/*}}/calls\"\n{first}\nPATH=/usr/sbin:/sbin:/usr/bin:/bin exec nft \"$@\"\n"
+            "#!/bin/sh\necho \"$*\" >>\"${{0%/*}}/calls\"\n{first}\nPATH=/usr/sbin:/sbin:/usr/bin:/bin exec iptables-nft \"$@\"\n"
         );
         fs::write(&program, script).unwrap();
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
@@ -44,11 +44,6 @@ impl Tool {
         let mut command = lab.command("host1", words);
         command.env("PATH", format!("{}:{path}", self.folder.path().display()));
         command
-    }
-
-    /// How many scripts it was given.
-    pub(crate) fn scripts(&self) -> usize {
-        self.calls("-f -")
     }
 
     /// How often it was called with these arguments.

@@ -381,6 +381,67 @@ fn some_variant_of_the_vxlan_guard_loads_and_the_last_always_does() {
     });
 }
 
+#[test]
+fn a_reverse_path_check_stops_an_admitted_address_on_another_link() {
+    in_namespace(async |netlink, _| {
+        let ip = |words: &str| {
+            assert!(
+                Command::new("sh")
+                    .args(["-ec", words])
+                    .status()
+                    .unwrap()
+                    .success(),
+                "{words}"
+            )
+        };
+        let (far, peer) = (NetNs::create().unwrap(), Ipv4Addr::new(192, 0, 2, 2));
+        netlink.add_veth("near", "far").await.unwrap();
+        netlink.set_ns("far", &far).await.unwrap();
+        netlink.add_veth("other", "end").await.unwrap();
+        ip(
+            "sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.near.rp_filter=0
+            ip link set near address 02:00:00:00:00:01 up; ip link set other up; ip link set end up
+            ip address add 192.0.2.1/24 dev near",
+        );
+        let sender = run_in(&far, || {
+            ip("ip link set far up; ip address add 192.0.2.2/24 dev far
+                ip neighbour add 192.0.2.1 lladdr 02:00:00:00:00:01 dev far");
+            UdpSocket::bind((peer, 0)).unwrap()
+        });
+        let (sender, port) = (sender.unwrap(), UdpSocket::bind("192.0.2.1:6784").unwrap());
+        let mut writer = TableWriter::new(vxlan_guard::TABLE);
+        let mut checked = 0;
+        for variant in vxlan_guard::Variant::all()
+            .filter(|variant| variant.check != vxlan_guard::Check::Address)
+        {
+            writer.sync(None).unwrap();
+            if writer
+                .sync(Some(&Arc::new(vxlan_guard::table(
+                    6784,
+                    &[peer].into(),
+                    variant,
+                ))))
+                .is_err()
+            {
+                continue;
+            }
+            for (link, is_passed, within) in [("other", false, 200), ("near", true, 10_000)] {
+                ip(&format!("ip route replace {peer} dev {link}"));
+                port.set_read_timeout(Some(Duration::from_millis(within)))
+                    .unwrap();
+                sender.send_to(b"x", "192.0.2.1:6784").unwrap();
+                assert_eq!(
+                    port.recv(&mut [0]).is_ok(),
+                    is_passed,
+                    "{variant:?}, {link}"
+                );
+            }
+            checked += 1;
+        }
+        assert!(checked >= 2);
+    });
+}
+
 /// Rules with every field and statement, each as `nft` takes it.
 fn samples(family: Family) -> Vec<(Rule, &'static str)> {
     let (rule, v4, v6) = (Rule::new, Ip::V4, Ip::V6);
@@ -431,10 +492,7 @@ fn samples(family: Family) -> Vec<(Rule, &'static str)> {
             (rule().tcp_not_opening(), "tcp flags & (syn | ack) != syn"),
             (rule().one_of(IcmpType, [0_u8, 3]), "icmp type { 0, 3 }"),
             (rule().ne(Icmpv6Type, 128_u8), "icmpv6 type != 128"),
-            (
-                rule().one_of(NdTarget, [addr("::1"), addr("::2")]),
-                "@th,64,128 { 1, 2 }",
-            ),
+            (rule().eq(NdTarget, addr("::1")), "@th,64,128 1"),
             (rule().in_range(Skuid, 0..=u32::MAX), "meta skuid >= 0"),
             (
                 rule()
