@@ -2,11 +2,11 @@
 #
 #   cargo build --release && docker build -t weft .
 #
-# BASE may be any root with glibc of Debian 12 or newer; nft and iptables are installed where it has none.
+# BASE may be any root with glibc of Debian 12 or newer; iptables is installed where it has none.
 ARG BASE=debian:bookworm-slim
 FROM ${BASE}
-RUN command -v nft && command -v iptables || \
-    (apt-get update && apt-get install -y --no-install-recommends nftables iptables && rm -rf /var/lib/apt/lists/*)
+RUN command -v iptables || \
+    (apt-get update && apt-get install -y --no-install-recommends iptables && rm -rf /var/lib/apt/lists/*)
 COPY target/release/weft /usr/local/bin/weft
 # The host's name servers, where README.md has /etc mounted. Its resolv.conf may be a link that leads to /run.
 RUN mkdir -p /host && ln -s /run /host/run

@@ -1,13 +1,13 @@
-# The router as an image of nothing but the static program and the packet filter's tools; docs/install.md says more.
+# The router as an image of nothing but the static program and iptables; docs/install.md says more.
 #
 #   cargo xtask dist && docker build -f dist/scratch.Dockerfile -t weft .
 ARG BASE=debian:bookworm-slim
 FROM ${BASE} AS tools
-RUN command -v nft && command -v iptables || \
-    (apt-get update && apt-get install -y --no-install-recommends nftables iptables)
+RUN command -v iptables || \
+    (apt-get update && apt-get install -y --no-install-recommends iptables)
 # All of iptables' extensions, since it cannot list a chain in which somebody uses one that is missing.
 RUN set -e; mkdir -p /image/host /image/run; cd /usr/sbin; \
-    tools="$PWD/nft $PWD/xtables-nft-multi $PWD/xtables-legacy-multi $(echo /usr/lib/*/xtables/*.so)"; \
+    tools="$PWD/xtables-nft-multi $PWD/xtables-legacy-multi $(echo /usr/lib/*/xtables/*.so)"; \
     cp --parents --no-dereference $tools /image; \
     cp --parents $(ldd $tools | grep -o '/[^ ]*\.so\.[0-9]*' | sort -u) /image; \
     for tool in iptables ip6tables; do for kind in nft legacy; do \

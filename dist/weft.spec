@@ -7,7 +7,6 @@ Version: @VERSION@
 Release: 1
 Summary: One encrypted Ethernet for containers on many hosts
 License: Apache-2.0
-Recommends: nftables
 
 %description
 Each host runs one router. Containers of Docker, podman and Kubernetes reach

@@ -87,11 +87,10 @@ fn busybox(root: &Path) {
     fs::write(root.join("etc/group"), "root:x:0:\n").unwrap();
 }
 
-/// What Debian's base would give the router: its libraries, nft and iptables with theirs.
+/// What Debian's base would give the router: its libraries, and iptables with its own.
 pub(crate) fn base(root: &Path) {
     busybox(root);
     for program in [
-        "/usr/sbin/nft",
         "/usr/sbin/xtables-nft-multi",
         "/usr/sbin/xtables-legacy-multi",
     ] {

@@ -129,7 +129,6 @@ Architecture: {architecture}
 Maintainer: the weft developers <weft@localhost>
 Section: net
 Priority: optional
-Recommends: nftables
 Description: one encrypted Ethernet for containers on many hosts
  Each host runs one router. Containers of Docker, podman and Kubernetes reach
  each other by name; there is no database and no controller.
