@@ -1,6 +1,7 @@
 //! The chains and sets that do not depend on policies.
 //!
-//! Every frame of a container passes them, so in each rule the comparisons come before the lookups.
+//! Every frame of a container passes them, and each rule that it meets costs time. So comparisons come before lookups,
+//! and the rules for IPv4 end a chain before those for IPv6 begin.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,8 +9,8 @@ use std::time::Duration;
 
 use super::{TABLE, Way, spoofing, versioned};
 use crate::nft::Field::{
-    self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, L4proto, Oifname, Priority,
-    Saddr, Skuid, Sport,
+    self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, IpFragOff, L4proto, Oifname,
+    Priority, Saddr, Skuid, Sport,
 };
 use crate::nft::protocol::{ICMP, ICMPV6, SCTP, TCP, UDP};
 use crate::nft::{Chain, Hook, Ip, Map, Rule, Set, Table, Type};
@@ -85,8 +86,9 @@ pub(super) fn table() -> Table {
     table.add_chain("prerouting", prerouting());
     add_egress_hooks(&mut table);
     add_ingress_hooks(&mut table);
-    for way in Way::ALL {
-        table.add_chain(way.pass(), pass(way));
+    for direction in Direction::ALL {
+        table.add_chain(Way::new(direction, false).pass(), pass(direction));
+        table.add_chain(Way::new(direction, true).pass(), pass_reply(direction));
     }
     table.add_chain(KNOWN, known());
     table.add_chain(DENY, deny());
@@ -121,14 +123,18 @@ pub(super) fn types(key: &[Field]) -> Vec<Type> {
 
 /// Sees a container's frames before the host translates any address.
 fn prerouting() -> Chain {
-    Rules::default()
+    let mut rules = Rules::default()
         .rule(from_container().jump(spoofing::CHECK_SOURCE))
         .rule(Rule::new().not_in_set([Iifname], ISOLATED).accept())
         .rule(Rule::new().set(Priority, 0_u32))
-        .rule(Rule::new().one_of(L4proto, UNTRACKED).accept())
-        .rule(Rule::new().jump("reply_out"))
-        .per_ip(|ip| Rule::new().update(versioned(UNTRANSLATED, ip), reverse_flow(ip)))
-        .hooked(Hook::Prerouting, -200)
+        .rule(Rule::new().one_of(L4proto, UNTRACKED).accept());
+    for ip in Ip::ALL {
+        let record = Rule::new().update(versioned(UNTRANSLATED, ip), reverse_flow(ip));
+        rules = rules
+            .rule(judge_reply(Direction::Ingress, ip))
+            .rule(record.accept());
+    }
+    rules.hooked(Hook::Prerouting, -200)
 }
 
 fn add_egress_hooks(table: &mut Table) {
@@ -158,7 +164,8 @@ fn add_egress_hooks(table: &mut Table) {
 
     let rules = Rules::default().rule(tracked().jump("reply_out"));
     table.add_chain("judge_egress", judge(rules, Direction::Egress).chain());
-    table.add_chain("reply_out", judge_reply(Direction::Ingress));
+    let reply = Rules::default().per_ip(|ip| judge_reply(Direction::Ingress, ip));
+    table.add_chain("reply_out", reply.chain());
 }
 
 fn add_ingress_hooks(table: &mut Table) {
@@ -194,7 +201,8 @@ fn add_ingress_hooks(table: &mut Table) {
         .rule(to_container().set(Priority, INGRESS_STAMP))
         .rule(Rule::new().not_in_set([Oifname], ISOLATED).accept());
     table.add_chain("begin_ingress", begin.chain());
-    table.add_chain("reply_in", judge_reply(Direction::Egress));
+    let reply = Rules::default().per_ip(|ip| judge_reply(Direction::Egress, ip));
+    table.add_chain("reply_in", reply.chain());
 
     // Such a reply hides its true source, so egress rules cannot judge it. It passes as long as they let its socket send.
     let translated = Rules::default()
@@ -213,48 +221,56 @@ fn judge(rules: Rules, direction: Direction) -> Rules {
 }
 
 /// Hands a reply to a recorded flow of this direction to the chain of its port.
-fn judge_reply(direction: Direction) -> Chain {
+fn judge_reply(direction: Direction, ip: Ip) -> Rule {
     let way = Way::new(direction, true);
-    let rule = |ip| {
-        Rule::new()
-            .in_set(flow(ip), versioned(replies(direction), ip))
-            .vmap(way.interface(), Map::named(way.name()))
-    };
-    Rules::default().per_ip(rule).chain()
+    Rule::new()
+        .in_set(flow(ip), versioned(replies(direction), ip))
+        .vmap(way.interface(), Map::named(way.name()))
 }
 
-/// Records the flow of a packet that is allowed, and accepts it.
-fn pass(way: Way) -> Chain {
-    let replies = |ip| versioned(replies(way.direction), ip);
-    if way.is_reply {
-        let accept = match way.direction {
-            Direction::Ingress => Rule::new().set(Priority, EGRESS_STAMP).accept(),
-            Direction::Egress => Rule::new().accept(),
-        };
-        let record = |ip| Rule::new().update(replies(ip), flow(ip));
-        return Rules::default().per_ip(record).rule(accept).chain();
-    }
-    let opposite = match way.direction {
+/// Records the flow of an allowed packet, and accepts it. A rule ends where a set is full, so the last one accepts, too.
+fn pass(direction: Direction) -> Chain {
+    let way = Way::new(direction, false);
+    let opposite = match direction {
         Direction::Ingress => Direction::Egress,
         Direction::Egress => Direction::Ingress,
     };
-    let mut rules = Rules::default()
-        .rule(Rule::new().one_of(L4proto, UNTRACKED).accept())
+    let mut rules = Rules::default().rule(Rule::new().one_of(L4proto, UNTRACKED).accept());
+    for ip in Ip::ALL {
+        let replies = versioned(replies(direction), ip);
         // In midstream, a datagram from a fixed port to an ephemeral one is taken for a reply.
-        .per_ip(|ip| {
-            Rule::new()
-                .ip(ip)
-                .in_range(Sport, 0..=FIRST_EPHEMERAL_PORT - 1)
-                .in_range(Dport, FIRST_EPHEMERAL_PORT..=u16::MAX)
-                .in_set([way.interface()], MIDSTREAM)
-                .not_in_set(reverse_flow(ip), replies(ip))
-                .goto(Way::new(opposite, true).pass())
-        })
-        .per_ip(|ip| Rule::new().update(replies(ip), reverse_flow(ip)));
-    if way.direction == Direction::Egress {
-        rules = rules.per_ip(|ip| Rule::new().update(versioned(SENDERS, ip), sender(ip)));
+        let midstream = Rule::new()
+            .ip(ip)
+            .in_range(Sport, 0..=FIRST_EPHEMERAL_PORT - 1)
+            .in_range(Dport, FIRST_EPHEMERAL_PORT..=u16::MAX)
+            .in_set([way.interface()], MIDSTREAM)
+            .not_in_set(reverse_flow(ip), replies.clone())
+            .goto(Way::new(opposite, true).pass());
+        let record = Rule::new().update(replies, reverse_flow(ip));
+        rules = match direction {
+            Direction::Ingress => rules.rule(midstream).rule(record.accept()),
+            Direction::Egress => {
+                let record_sender = Rule::new().update(versioned(SENDERS, ip), sender(ip));
+                rules
+                    .rule(midstream)
+                    .rule(record)
+                    .rule(record_sender.accept())
+            }
+        };
     }
     rules.rule(Rule::new().accept()).chain()
+}
+
+/// Keeps the record of an allowed reply's flow from expiring, and accepts the reply.
+fn pass_reply(direction: Direction) -> Chain {
+    let accept = |rule: Rule| match direction {
+        Direction::Ingress => rule.set(Priority, EGRESS_STAMP).accept(),
+        Direction::Egress => rule.accept(),
+    };
+    Rules::default()
+        .per_ip(|ip| accept(Rule::new().update(versioned(replies(direction), ip), flow(ip))))
+        .rule(accept(Rule::new()))
+        .chain()
 }
 
 fn known() -> Chain {
@@ -262,7 +278,13 @@ fn known() -> Chain {
     const IP: [u16; 2] = [0x0800, 0x86dd];
     /// Echo reply, destination unreachable, time exceeded and parameter problem.
     const ICMP_ANSWERS: [u8; 4] = [0, 3, 11, 12];
+    // No later rule matches these datagrams, which are most of what comes here.
+    let datagram = Rule::new()
+        .udp()
+        .eq(EtherType, IP[0])
+        .masked_eq(IpFragOff, 0x1fff, 0);
     Rules::default()
+        .rule(datagram.ret())
         .rule(Rule::new().eq(EtherType, ARP).accept())
         .rule(Rule::new().ne(EtherType, IP[0]).ne(EtherType, IP[1]).drop())
         .rule(Rule::new().tcp_not_opening().accept())

@@ -95,6 +95,12 @@ fn check_source() -> Chain {
         .rule(foreign_mac(EtherSaddr).goto("spoofed"))
         .rule(vlan_0(VLAN_TYPES[0]).goto("spoofed"))
         .rule(vlan_0(VLAN_TYPES[1]).goto("spoofed"))
+        // No later rule matches these packets, which are most of what comes here.
+        .rule(
+            Rule::new()
+                .in_set([Iifname, Saddr(Ip::V4)], versioned(OWN, Ip::V4))
+                .ret(),
+        )
         .rule(foreign(Rule::new(), Ip::V4, ArpSaddrIp).goto("spoofed_arp"))
         .rule(foreign_mac(ArpSaddrEther).goto("spoofed"))
         .rule(foreign(advertisement, Ip::V6, NdTarget).goto("spoofed"))

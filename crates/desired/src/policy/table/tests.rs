@@ -127,7 +127,7 @@ fn a_change_costs_the_same_however_many_policies_and_containers_there_are() {
 }
 
 #[test]
-fn only_a_port_that_was_up_unisolated_or_unfiltered_is_in_midstream() {
+fn only_a_port_that_has_been_up_without_rules_is_in_midstream() {
     let closed = vec![policy("default", "p", &json!({}))];
     let mut rules = inputs(closed, vec![container(1, Some(""), true)]);
     let picks_up = |before: &Table, after: &Table| {
