@@ -1,16 +1,15 @@
 //! Mirrors the state of this node's Kubernetes cluster from the API server.
 //!
 //! ```text
-//!   API server ──▶ reflectors ──▶ View ──▶ node: peers to connect to, policies, labels of pods
+//!   API server ──▶ reflectors ──▶ View ──▶ peer: peers to connect to, policies, labels of pods
 //!                                  └──▶ kubernetes.json, from which the next run begins
 //! ```
 //!
-//! This runs on its own thread, since responses may be large and the node's loop must not wait. Each node watches only
+//! This runs on its own thread, since responses may be large and the event loop must not wait. Each node watches only
 //! its own pods and gossips what policies need of them, as for all containers. So the load that a starting pod puts on
 //! the API server does not grow with the number of nodes.
 
 mod cache;
-mod departed;
 mod pod;
 mod view;
 
@@ -24,18 +23,17 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use weft_api::ContainerId;
-use weft_api::policy::{FormerLabels, SetLabels};
+use weft_api::policy::SetLabels;
 use weft_desired::policy::Labels;
 use weft_kubernetes::{
     Account, ApiError, Client, Namespace, NetworkPolicy, Node, Pod, Times, Update, reflect,
 };
 use weft_linux::executor;
+use weft_peer::{Failure, Input, Now, Peer};
 
-use crate::event::{Failure, Input, Reply, Request};
-pub(crate) use departed::departed;
 pub(crate) use pod::PodRef;
 use view::Mirrored;
-pub(crate) use view::{Kind, View};
+use view::{Kind, View};
 
 /// How long a new pod waits for its data from the API server; the caller waits a little longer.
 const POD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,12 +60,13 @@ pub(crate) struct Kubernetes {
     node: String,
     view: watch::Receiver<View>,
     thread: Handle,
-    inputs: mpsc::Sender<Input>,
+    /// The view that the peer was given last.
+    given: View,
 }
 
 impl Kubernetes {
     /// Starts watching the API server, beginning with the data cached by the last run.
-    pub(crate) fn start(config: KubernetesConfig, inputs: mpsc::Sender<Input>) -> io::Result<Self> {
+    pub(crate) fn start(config: KubernetesConfig) -> io::Result<Self> {
         let (node, state_dir) = (config.node, config.state_dir);
         let client = Client::new(config.account);
         let (sender, view) = watch::channel(cache::load(&state_dir));
@@ -80,7 +79,7 @@ impl Kubernetes {
         thread.spawn(follow::<Pod>(client.clone(), own_pods, sender.clone()));
         thread.spawn(follow::<Namespace>(client.clone(), all(), sender.clone()));
         thread.spawn(follow::<NetworkPolicy>(client.clone(), all(), sender));
-        thread.spawn(keep(view.clone(), state_dir));
+        thread.spawn(save_changes(view.clone(), state_dir));
         thread::Builder::new()
             .name("weft-kubernetes".to_owned())
             .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
@@ -89,18 +88,8 @@ impl Kubernetes {
             node,
             view,
             thread,
-            inputs,
+            given: View::default(),
         })
-    }
-
-    /// What the cluster calls this node.
-    pub(crate) fn node(&self) -> &str {
-        &self.node
-    }
-
-    /// The API server, such as `10.96.0.1:443`.
-    pub(crate) fn server(&self) -> String {
-        self.client.server()
     }
 
     /// Waits for a change; never returns outside a cluster.
@@ -114,34 +103,56 @@ impl Kubernetes {
         }
     }
 
-    /// The current view.
-    pub(crate) fn view(&mut self) -> View {
-        self.view.borrow_and_update().clone()
+    /// Gives the peer the current view, and the labels of this node's pods as far as they are on the network.
+    pub(crate) fn update(&mut self, peer: &mut Peer, now: Now) {
+        let view = self.view.borrow_and_update().clone();
+        peer.handle(
+            Input::Cluster(Box::new(
+                view.for_peer(self.client.server(), self.node.clone()),
+            )),
+            now,
+        );
+        if !Arc::ptr_eq(&self.given.pods, &view.pods) {
+            let pods: Vec<(ContainerId, Labels)> = peer
+                .engine_labels()
+                .filter_map(|(id, labels)| {
+                    Some((
+                        ContainerId::new(id).ok()?,
+                        view.labels(&PodRef::of(labels)?)?.clone(),
+                    ))
+                })
+                .collect();
+            for (container, labels) in pods {
+                peer.relabel(
+                    &container,
+                    SetLabels {
+                        engine: Some(labels),
+                        operator: None,
+                    },
+                    now,
+                );
+            }
+        }
+        self.given = view;
     }
 
-    /// Passes a container's labels to the node once the API server's data about its pod is known.
-    pub(crate) fn complete(
+    /// A pod's labels as the peer was given them last, if it is on this node.
+    pub(crate) fn known_labels(&self, pod: &PodRef) -> Option<Labels> {
+        self.given.labels(pod).cloned()
+    }
+
+    /// Waits until the policies are known, and returns a pod's labels; none if it is no pod of the cluster.
+    pub(crate) fn fetch_labels(
         &self,
         pod: PodRef,
-        container: ContainerId,
-        mut told: SetLabels,
-        reply: Reply<FormerLabels>,
-    ) {
-        let (client, view, inputs) = (self.client.clone(), self.view.clone(), self.inputs.clone());
-        self.thread.spawn(async move {
-            match labels(&client, view, &pod).await {
-                Ok(labels) => {
-                    told.engine = labels.or(told.engine);
-                    let request = Request::SetPodLabels(container, told, reply);
-                    // Without a node nobody waits for it.
-                    let _ = inputs.send(Input::Request(request)).await;
-                }
-                Err(failure) => {
-                    warn!(%pod, "no network for a pod: {}", failure.error);
-                    let _ = reply.send(Err(failure));
-                }
-            }
+    ) -> impl Future<Output = Result<Option<Labels>, Failure>> + use<> {
+        let (client, view) = (self.client.clone(), self.view.clone());
+        let fetching = self.thread.spawn(async move {
+            labels(&client, view, &pod)
+                .await
+                .inspect_err(|failure| warn!(%pod, "no network for a pod: {}", failure.error))
         });
+        async { fetching.await.map_err(Failure::unavailable)? }
     }
 }
 
@@ -202,7 +213,7 @@ async fn follow<T: Mirrored>(client: Client, filter: String, view: Arc<watch::Se
 }
 
 /// Saves the view for the next run, at once: a policy that is not saved is lifted by a crash while the server is down.
-async fn keep(mut view: watch::Receiver<View>, dir: PathBuf) {
+async fn save_changes(mut view: watch::Receiver<View>, dir: PathBuf) {
     let mut kept = view.borrow().clone();
     while view.changed().await.is_ok() {
         let now = view.borrow_and_update().clone();

@@ -78,6 +78,9 @@ impl ContainerId {
     }
 }
 
+/// The prefix of the ids that hold addresses for endpoints of Docker networks.
+pub const ENDPOINT_PREFIX: &str = "docker-endpoint:";
+
 /// Whether an id has the format used by Docker and other engines.
 pub fn is_engine_id(id: &str) -> bool {
     id.len() == 64 && id.bytes().all(|c| c.is_ascii_hexdigit())

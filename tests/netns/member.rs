@@ -70,7 +70,11 @@ fn knocks(to: &str, password: &str, cluster: &str, pause: &str) {
 /// `spoilt`.
 fn spoils(to: &str, password: &str) {
     let (since, manifest) = (u64::MAX, None);
-    let policy = Revision { since, manifest };
+    let policy = Revision {
+        since,
+        manifest,
+        after: Vec::new(),
+    };
     let passwords = (0..40_u8).map(|number| {
         let psk = match number {
             0 => Psk::derive("spoilt", "weft").unwrap(),

@@ -1,267 +1,328 @@
-//! A complete peer without its host: router, address allocator, names, MACs and gossip, and the wiring between them.
+//! Every decision of one peer, without its host.
 //!
 //! ```text
-//!   bytes of peers,      ┌───────────────────────────────────────────────┐   Effect: sockets, disk,
-//!   time, requests ─────▶│ router ⇄ gossip ⇄ allocator, names, MACs      │──▶ bridges, data plane
-//!                        └───────────────────────────────────────────────┘
+//!   Input: bytes, time, disk,  ┌─────────────────────────────────────────────┐   Effect: sockets, disk, replies
+//!   kernel ───────────────────▶│ mesh ⇄ objects, containers, gateways, …     │──▶
+//!   commands and queries ─────▶│                 └──▶ Desired ──▶ outbox     │──▶ Desired: what the kernel should hold
+//!                              └─────────────────────────────────────────────┘
 //! ```
 //!
-//! The state machines never call each other; this crate passes events between them. Work for the host comes out as an
-//! [`Effect`]. The router program carries effects out on a real host and the cluster simulation (`tests/cluster`) on a
-//! simulated one, so both run the same code.
+//! The daemon runs a [`Peer`] on a real host, and the simulation (`tests/sim`) on a simulated one. Nothing here opens a
+//! socket, reads a clock or waits.
 //!
-//! Nothing here opens a socket, reads a clock or waits.
-//!
-//! Start with [`Peer::poll_effect`], then `events.rs` for router and allocator events. `changes.rs` handles gossip from
-//! other peers, `links.rs` the topology, `names.rs` and `macs.rs` the containers, and `runs.rs` the case where another
-//! peer has our name. `barrier.rs` decides when a connection may carry frames.
+//! Each part is a struct with its own state, which takes what it needs as arguments and never sees the [`Peer`]. The peer
+//! only routes: `events` has what happens to it, `commands` what is asked of it, and `status` what is read from it. At the
+//! end of each round, `derive` brings all that follows from the parts up to date.
 #![forbid(unsafe_code)]
 
-mod barrier;
-mod changes;
-mod effect;
+mod commands;
+mod config;
+mod containers;
+pub mod convert;
+mod datapaths;
+mod derive;
 mod events;
-mod links;
-mod macs;
-mod names;
-pub mod objects;
+mod exposure;
+mod failure;
+mod gateways;
+mod host_message;
+mod io;
+mod kernel;
+mod kubernetes;
+mod mesh;
+mod neighbours;
+mod networks;
+mod objects;
+mod outbox;
 mod revocation;
-mod runs;
-mod targets;
+pub mod state;
+mod status;
+mod survey;
+mod time;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use weft_dns::{Domain, NameTable};
-use weft_gossip::{Entry, Gossip, PeerInfo, StartError, Topic};
-use weft_ipam::Pools;
-use weft_router::Router;
-use weft_wire::PeerName;
+use thiserror::Error;
+use weft_api::{Cidr, ContainerId};
+use weft_dns::{Name, NameTable};
+use weft_ipam::{Pools, PoolsConfig};
+use weft_router::{Identity, Psk, Router};
 
-pub use effect::{Effect, Trouble};
-pub use events::HOST_MESSAGE;
-pub use links::Links;
-pub use macs::{Key, Macs};
-pub use revocation::REVOCATION;
-pub use runs::Duplicate;
+pub use self::config::{Config, DnsConfig, IpamConfig, MeshConfig, Rule};
+pub use self::datapaths::DatapathChanges;
+pub use self::failure::{Failure, FailureKind};
+pub use self::io::{AddressMessage, Answer, Effect, Ended, Input, Pending, Setting, Ticket};
+pub use self::kubernetes::{ClusterPolicy, ClusterView};
+pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
+pub use self::objects::Object;
+pub use self::objects::addresses::holder;
+pub use self::objects::password::Origin;
+pub use self::status::{
+    Counters, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceView,
+};
+pub use self::time::{Now, run_number};
 
-/// Changes from other peers to process before [`Peer::poll_effect`] yields, since they come in bursts.
-const MAX_CHANGES: usize = 64;
+use self::containers::Containers;
+use self::datapaths::Datapaths;
+use self::derive::Derived;
+use self::exposure::Exposure;
+use self::gateways::Gateways;
+use self::kernel::Kernel;
+use self::kubernetes::Cluster;
+use self::networks::Networks;
+use self::objects::Objects;
+use self::objects::addresses::Reservations;
+use self::objects::password::{self, Passwords};
+use self::outbox::{Disk, Outbox};
+use self::revocation::Rejoining;
+use self::state::{Neighbours, State};
+use self::status::Warnings;
+use self::survey::Surveys;
 
-/// A peer's startup settings.
-#[derive(Debug, Clone)]
-pub struct Settings {
-    /// The peer's name.
-    pub name: PeerName,
-    /// The information it publishes about itself.
-    pub info: PeerInfo,
-    /// The domain of containers' names; none without DNS.
-    pub domain: Option<Domain>,
-    /// Whether peers gossip their MACs.
-    pub mac_gossip: bool,
-    /// The number of this run, greater than that of any run before.
-    pub generation: u64,
-    /// Additional entries that the host publishes: its networks.
-    pub said: Vec<Entry>,
+/// How often gateways are reviewed, and other things that depend on time, while there are any.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
+/// How often what has expired is cleaned up.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What a run of a peer begins with.
+#[derive(Debug)]
+pub struct Start {
+    /// Its key pair.
+    pub identity: Identity,
+    /// The key of the password that it was launched with.
+    pub password: Option<Psk>,
+    /// What the last run has saved.
+    pub state: State,
+    /// Why the state could not be written at the start, if so.
+    pub disk_failure: Option<String>,
+    /// The host's ends of containers' interfaces, if they could be listed.
+    pub ports: Option<BTreeSet<String>>,
+    /// The host's addresses.
+    pub addresses: Vec<Cidr>,
+    /// All its randomness comes from these: one for the router, one for the allocator.
+    pub seeds: [[u8; 32]; 2],
 }
 
-/// A complete peer, without its host.
+/// Why a peer cannot start.
+#[derive(Debug, Error)]
+pub enum StartError {
+    /// The saved address pools do not fit the settings.
+    #[error(transparent)]
+    Pools(#[from] weft_ipam::LoadError),
+    /// Its entries exceed what gossip can carry.
+    #[error(transparent)]
+    Gossip(#[from] weft_gossip::StartError),
+}
+
+/// A complete peer, without its host. Call [`Peer::poll_effect`] until it returns `None` after every input and command.
 pub struct Peer {
-    /// The router. Call [`Peer::poll_effect`] after every call to it.
-    pub router: Router,
-    /// The address allocator; the same rule applies.
-    pub ipam: Pools,
-    settings: Settings,
-    /// The host's entries, to republish if gossip restarts.
-    said: BTreeMap<Topic, Entry>,
-    gossip: Gossip,
-    names: NameTable,
-    are_names_new: bool,
-    macs: Macs,
-    links: Links,
-    /// The connections that carry no frames yet.
-    barriers: BTreeMap<PeerName, barrier::Barrier>,
-    targets: targets::TargetCount,
-    runs: runs::Runs,
-    is_forwarding_old: bool,
-    /// Changes taken in during this turn.
-    changes: usize,
+    config: Config,
+    mesh: Mesh,
+    objects: Objects,
+    containers: Containers,
+    networks: Networks,
+    exposure: Exposure,
+    gateways: Gateways,
+    datapaths: Datapaths,
+    cluster: Cluster,
+    rejoining: Rejoining,
+    surveys: Surveys,
+    /// The commands that wait for the allocator, with the container and address that each is about.
+    allocations: BTreeMap<Ticket, Option<(ContainerId, Option<Cidr>)>>,
+    upkeep: Upkeep,
+    warnings: Warnings,
+    derived: Derived,
+    kernel: Kernel,
+    outbox: Outbox,
     effects: VecDeque<Effect>,
 }
 
+/// What the periodic work remembers from one time to the next.
+struct Upkeep {
+    next_review: Instant,
+    next_maintenance: Instant,
+    /// The moment that the allocator was last given the uptime for.
+    uptime_set: Instant,
+    reservations: Reservations,
+    neighbours: Neighbours,
+    /// Processes that had exited at the last look but still held resources.
+    ended: BTreeSet<ContainerId>,
+    host_name: Option<weft_wire::Nickname>,
+    /// Connections that ended after they were established.
+    terminations: u64,
+    is_stopping: bool,
+}
+
 impl Peer {
-    /// Creates a peer.
+    /// Starts a peer.
     ///
     /// # Errors
-    /// This peer's entries exceed what gossip can carry.
-    pub fn new(
-        mut settings: Settings,
-        (router, ipam): (Router, Pools),
-        names: NameTable,
-        macs: Macs,
-        now: Instant,
-    ) -> Result<Self, StartError> {
-        let said = std::mem::take(&mut settings.said).into_iter();
-        let said = said.map(|entry| (entry.topic(), entry)).collect();
-        let gossip = begin_gossip(&settings, &said, &names, &macs, now)?;
-        Ok(Self {
-            router,
-            ipam,
-            runs: runs::Runs::new(now),
-            settings,
-            said,
-            gossip,
-            names,
-            are_names_new: false,
-            macs,
-            links: Links::default(),
-            barriers: BTreeMap::new(),
-            targets: targets::TargetCount::default(),
-            is_forwarding_old: true,
-            changes: 0,
+    /// [`StartError`].
+    pub fn new(config: Config, start: Start, now: Now) -> Result<Self, StartError> {
+        let Start {
+            state, password, ..
+        } = &start;
+        let (sections, at) = (&state.sections, now.instant);
+        let passwords = Passwords::at_start(
+            sections.passwords.clone(),
+            state.history.passwords.clone(),
+            password.as_ref(),
+        );
+        let mut mesh = start_mesh(&config, &start, passwords.keys(), now)?;
+        password::publish(&passwords, &mut mesh, at);
+        let mut warnings = Warnings::default();
+        if let Some(objection) = passwords.objection(password.as_ref()) {
+            warnings.add(objection);
+        }
+        let mut peer = Self {
+            objects: Objects::new(state, passwords),
+            containers: Containers::new(sections, start.ports.as_ref(), at),
+            networks: Networks::new(sections, config.bridge.clone(), &mut mesh, at),
+            exposure: Exposure::new(sections),
+            gateways: Gateways::default(),
+            datapaths: Datapaths::default(),
+            cluster: Cluster::new(sections),
+            rejoining: Rejoining::default(),
+            surveys: Surveys::default(),
+            allocations: BTreeMap::new(),
+            upkeep: Upkeep {
+                next_review: at,
+                next_maintenance: at,
+                uptime_set: at,
+                reservations: Reservations::default(),
+                neighbours: if config.mesh.resume {
+                    state.neighbours.clone()
+                } else {
+                    Neighbours::new()
+                },
+                ended: BTreeSet::new(),
+                host_name: None,
+                terminations: 0,
+                is_stopping: false,
+            },
+            warnings,
+            derived: Derived::new(at),
+            kernel: Kernel::default(),
+            outbox: Outbox::new(Disk::new(
+                state,
+                start.disk_failure.clone(),
+                config.keeps(Rule::SaveFirst),
+                now,
+            )),
             effects: VecDeque::new(),
-        })
+            mesh,
+            config,
+        };
+        peer.set_addresses(start.addresses);
+        peer.derive(now);
+        Ok(peer)
     }
 
-    /// The next effect for the host; `None` when there are none left or it is time to yield ([`Self::has_effects`]).
-    pub fn poll_effect(&mut self, now: Instant) -> Option<Effect> {
+    /// The next effect for the host; `None` when there are none left, or when it is time for the host to look at its inputs.
+    pub fn poll_effect(&mut self, now: Now) -> Option<Effect> {
+        self.set_uptime(now);
+        let mut has_ended_round = false;
         loop {
             if let Some(effect) = self.effects.pop_front() {
                 return Some(effect);
-            } else if let Some(event) = self.ipam.poll_event() {
-                // Before router events, so that a peer's request is answered before its next one is handled.
-                self.on_ipam(event, now);
-            } else if let Some(event) = self.router.poll_event() {
-                self.on_router(event, now);
-            } else if let Some(event) = self.macs.local.poll_event() {
-                self.on_local_macs(event, now);
-            } else if let Some(event) = self.next_change() {
-                self.on_gossip(event, now);
-            } else if !self.tell_router(now) {
-                self.changes = 0;
+            } else if let Some(event) = self.mesh.poll_event(now.instant) {
+                self.on_mesh(event, now);
+                has_ended_round = false;
+            } else if has_ended_round {
+                self.mesh.end_turn();
                 return None;
+            } else {
+                self.derive(now);
+                self.flush_outbox(now);
+                has_ended_round = true;
             }
         }
     }
 
-    /// The next event of gossip, unless it is time to yield.
-    fn next_change(&mut self) -> Option<weft_gossip::Event> {
-        if self.changes >= MAX_CHANGES {
-            return None;
-        }
-        self.gossip.poll_event().inspect(|_| self.changes += 1)
-    }
-
-    /// Whether [`Self::poll_effect`] has more to do at once.
-    pub fn has_effects(&self) -> bool {
-        !self.effects.is_empty() || self.gossip.has_events()
-    }
-
-    /// Runs the timers that are due.
-    pub fn handle_timeout(&mut self, now: Instant) {
-        self.router.handle_timeout(now);
-        self.ipam.handle_timeout(now);
-        self.gossip.handle_timeout(now);
-        self.find_ports(now);
-    }
-
-    /// When [`Self::handle_timeout`] is due, and why.
-    pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        let all = [
-            self.router.poll_timeout(),
-            self.ipam.poll_timeout(),
-            self.gossip.poll_timeout(),
-            self.macs.local.poll_timeout(),
+    /// When [`Input::Timeout`] is due, and why.
+    pub fn poll_timeout(&self, now: Now) -> (Instant, &'static str) {
+        let timers = [
+            (self.mesh.has_events().then_some(now.instant), "more gossip"),
+            (
+                self.needs_reviews().then_some(self.upkeep.next_review),
+                "review",
+            ),
+            (self.derived.poll_timeout(), "startup grace"),
+            (self.outbox.poll_timeout(now), "outbox"),
+            (self.objects.poll_timeout(), "commit"),
+            (self.surveys.poll_timeout(), "survey"),
+            (self.containers.wanted.poll_timeout(), "dry run"),
         ];
-        all.into_iter().flatten().min()
+        let timers = timers.into_iter().filter_map(|(at, why)| Some((at?, why)));
+        timers
+            .chain(self.mesh.poll_timeout())
+            .fold((self.upkeep.next_maintenance, "maintenance"), Ord::min)
     }
 
-    /// Expires stale MACs and peers. Call every few seconds.
-    pub fn maintain(&mut self, now: Instant) {
-        self.age_macs(now);
-        self.drop_unconfirmed(now);
-        self.end_duplicate(now);
-        self.router.dismiss_muted(now);
-        self.count_targets(now);
-    }
-
-    /// Announces that this peer is leaving. Call before closing the connections.
-    pub fn say_farewell(&mut self, now: Instant) {
-        self.gossip.withdraw_all(now);
-    }
-
-    /// Publishes an entry of this host, such as a network or a password. It replaces the entry on the same topic.
-    pub fn publish(&mut self, entry: Entry, now: Instant) {
-        self.tell(&entry, now);
-        self.said.insert(entry.topic(), entry);
-    }
-
-    /// Withdraws the entry that [`Self::publish`] made on a topic.
-    pub fn withdraw(&mut self, topic: &Topic, now: Instant) {
-        self.said.remove(topic);
-        self.gossip.withdraw(topic, now);
-    }
-
-    /// Updates what this peer publishes of itself.
-    pub fn set_info(&mut self, info: PeerInfo, now: Instant) {
-        self.tell(&Entry::Peer(info.clone()), now);
-        self.settings.info = info;
-    }
-
-    /// Whether forwarding has changed since the last call.
-    pub fn take_forwarding_change(&mut self) -> bool {
-        std::mem::take(&mut self.is_forwarding_old)
-    }
-
-    /// Whether a name was added or removed since the last call.
-    pub fn take_name_change(&mut self) -> bool {
-        std::mem::take(&mut self.are_names_new)
-    }
-
-    /// The names of all containers.
-    pub fn names(&self) -> &NameTable {
-        &self.names
-    }
-
-    /// The MAC state.
-    pub fn macs(&self) -> &Macs {
-        &self.macs
-    }
-
-    /// The peer information and connections that other peers publish.
-    pub fn links(&self) -> &Links {
-        &self.links
-    }
-
-    /// What gossip has sent, received and dropped.
-    pub fn gossip_counters(&self) -> weft_gossip::Counters {
-        self.gossip.counters()
-    }
-
-    /// The peers that control messages currently reach, excluding this one.
-    pub fn reachable(&self) -> BTreeSet<PeerName> {
-        self.router.routes().control.keys().copied().collect()
-    }
-
-    fn tell(&mut self, entry: &Entry, now: Instant) {
-        if let Err(error) = self.gossip.publish(entry, now) {
-            self.effects.push_back(Trouble::from(error).into());
+    /// Gives the allocator the uptime, by which it counts leases.
+    fn set_uptime(&mut self, now: Now) {
+        if std::mem::replace(&mut self.upkeep.uptime_set, now.instant) != now.instant {
+            self.mesh.ipam.set_uptime(now.uptime, now.instant);
         }
     }
 }
 
-/// Starts gossip with all of this peer's entries already published.
-fn begin_gossip(
-    settings: &Settings,
-    said: &BTreeMap<Topic, Entry>,
-    names: &NameTable,
-    macs: &Macs,
-    now: Instant,
-) -> Result<Gossip, StartError> {
-    let own = [Entry::Peer(settings.info.clone())].into_iter();
-    let names = names.own().map(names::entry);
-    let macs = settings.mac_gossip.then(|| macs.entries());
-    let all = own.chain(names).chain(said.values().cloned());
-    let all = all.chain(macs.into_iter().flatten()).collect();
-    Gossip::new(settings.name, settings.generation, all, now)
+fn start_mesh(
+    config: &Config,
+    start: &Start,
+    psks: Vec<Psk>,
+    now: Now,
+) -> Result<Mesh, StartError> {
+    let (state, [router_seed, ipam_seed]) = (&start.state, start.seeds);
+    let mut targets = config.mesh.targets.clone();
+    for target in state
+        .sections
+        .targets
+        .iter()
+        .filter_map(|text| text.parse().ok())
+    {
+        if config.mesh.resume && !targets.contains(&target) {
+            targets.push(target);
+        }
+    }
+    let mut router = Router::new(
+        config.router(start.identity.clone(), psks),
+        router_seed,
+        now.instant,
+    );
+    router.connect(&targets, true, now.instant);
+    let pools = PoolsConfig {
+        us: config.name,
+        pools: config.ipam.pools.clone(),
+        default_subnets: config.ipam.default_subnets.clone(),
+        init: config.ipam.init.clone(),
+        targets: targets.len(),
+        shared: config.ipam.shared,
+        times: config.ipam.times,
+        rules: config.ipam.rules,
+        uptime: now.uptime,
+    };
+    let ipam = Pools::new(pools, state.pools.clone(), ipam_seed, now.instant)?;
+    let domain = config.dns.as_ref().map(|dns| dns.domain.clone());
+    let mut names = NameTable::new(config.name);
+    for saved in &state.names {
+        if let Some(name) = domain
+            .as_ref()
+            .and_then(|domain| Name::new(&saved.name, domain).ok())
+        {
+            // As many were there before.
+            let _ = names.add_own(name, &saved.container, saved.addr);
+        }
+    }
+    let settings = mesh::Settings {
+        name: config.name,
+        info: config.peer_info(),
+        domain,
+        mac_gossip: config.mesh.mac_gossip,
+        generation: config.generation,
+    };
+    let mut mesh = Mesh::new(settings, router, ipam, names, now.instant)?;
+    mesh.set_latest(time::latest_run(now.unix_seconds()));
+    Ok(mesh)
 }

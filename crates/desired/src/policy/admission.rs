@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use weft_gossip::SharedSet;
 
 use crate::policy::field::ManifestError;
 use crate::policy::manifest::Policy;
@@ -52,8 +51,8 @@ fn publishable(manifest: &Value) -> Result<Policy, ManifestError> {
         let cause = "the policy name dry-run is reserved for --dry-run: choose another name";
         return Err(ManifestError::at(NAME, cause));
     }
-    let fits = SharedSet::default().apply(policy.clone(), 0);
-    fits.map_err(|error| ManifestError::at(&[], error))?;
+    crate::check_length(&policy.to_json().to_string())
+        .map_err(|error| ManifestError::at(&[], error))?;
     Ok(policy)
 }
 

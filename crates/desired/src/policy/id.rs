@@ -34,17 +34,9 @@ impl PolicyId {
         }
     }
 
-    /// Whether this is the id of a dry-run policy, which only tests a selector.
+    /// Whether this is the id under which release 0.2.0 publishes the selector of a dry run.
     pub fn is_trial(&self) -> bool {
         self.name == TRIAL
-    }
-
-    /// The id of a dry-run policy in the same namespace.
-    pub(crate) fn trial(&self) -> Self {
-        Self {
-            namespace: self.namespace.clone(),
-            name: TRIAL.to_owned(),
-        }
     }
 
     /// Its name in the namespace.

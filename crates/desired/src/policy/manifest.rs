@@ -150,7 +150,7 @@ impl Policy {
     }
 
     /// Reads a manifest that this or an earlier release has accepted.
-    pub(crate) fn stored(manifest: &Value) -> Result<Self, ManifestError> {
+    pub fn stored(manifest: &Value) -> Result<Self, ManifestError> {
         read::policy(&Field::root(manifest, Origin::Stored))
     }
 
@@ -174,14 +174,6 @@ impl Policy {
             "metadata": { "name": self.id.name(), "namespace": self.id.namespace() },
             "spec": self.spec,
         })
-    }
-
-    /// A policy that isolates nothing, but makes all hosts publish these labels, to find out what others would select.
-    #[must_use]
-    pub fn trial<'a>(&self, labels: impl IntoIterator<Item = &'a str>) -> Self {
-        let spec = Spec::without_rules(Selector::having(labels), Vec::new());
-        let id = self.id.trial();
-        Self { id, spec }
     }
 
     /// The directions that have a list of rules but are not isolated, so that all their traffic passes.
@@ -375,11 +367,13 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_asks_for_labels_and_isolates_nobody() {
-        let trial = with_spec(json!({ "egress": [{}] })).unwrap().trial(["a"]);
+    fn the_dry_run_of_release_0_2_0_asks_for_labels_and_isolates_nobody() {
+        let selector = json!({ "matchExpressions": [{ "key": "a", "operator": "Exists" }] });
+        let spec = json!({ "podSelector": selector, "policyTypes": [] });
+        let trial =
+            Policy::stored(&json!({ "metadata": { "name": "dry-run" }, "spec": spec })).unwrap();
         assert!(trial.selects(&Labels::from([("a".to_owned(), "1".to_owned())])));
         assert!(!trial.selects(&Labels::new()) && !trial.isolates());
-        assert_eq!(Policy::stored(&trial.to_json()), Ok(trial));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use weft_api::{CallError, Cidr, Client, ContainerId};
 use weft_linux::attach::{
     AttachError as InterfaceError, AttachSpec, Attached as Interface, InterfaceView,
 };
-use weft_linux::gateway::routes as gateway_routes;
+use weft_linux::gateway_routes::{self, Routes};
 use weft_linux::netns::NetNs;
 use weft_wire::{MacAddr, NetworkKey};
 
@@ -239,11 +239,13 @@ impl<'a> Attachment<'a> {
         let Ok(found) = self.client.gateway_routes(self.wanted.container).await else {
             return;
         };
-        let routes = found.routes.iter();
-        let routes = routes.map(|route| ((route.to.addr(), route.to.prefix()), route.via));
-        let routes: Vec<_> = routes.collect();
+        let routes: Routes = found
+            .routes
+            .iter()
+            .map(|route| (route.to, route.via))
+            .collect();
         if !routes.is_empty() {
-            if let Err(error) = gateway_routes::set(self.wanted.ns, &routes).await {
+            if let Err(error) = gateway_routes::set(self.wanted.ns, routes).await {
                 let note = format!("the container does not use its gateway yet: {error}");
                 self.notes.push(note);
             }

@@ -1,0 +1,359 @@
+//! Conversions between the state machines' types and those of the API.
+//!
+//! The internal types are not serialized, so that external formats change only deliberately, here, and never as a side
+//! effect of changing a field.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::time::Instant;
+
+use weft_api::report as out;
+use weft_api::{Cidr as ApiCidr, ContainerId as ApiContainer};
+use weft_ipam::{
+    AddPoolError, Addr, AddressRequest, Allocator, Cidr, ContainerId, PendingRequest,
+    RemovePoolError, RequestError,
+};
+use weft_router::{
+    ConnectionState, ConnectionStatus, DatapathStatus, Target, TargetState, TargetStatus,
+};
+use weft_wire::PeerName;
+use weft_wire::control::Suite;
+
+use crate::Failure;
+
+/// Converts a container id for the allocator; both forms have the same limits.
+pub(crate) fn container(id: &ApiContainer) -> ContainerId {
+    ContainerId::new(id.as_str())
+}
+
+/// Converts a subnet for the allocator.
+pub fn subnet(cidr: ApiCidr) -> Result<Cidr, Failure> {
+    Cidr::new(cidr.addr().into(), cidr.prefix()).map_err(Failure::bad)
+}
+
+/// Converts a subnet for the API.
+pub fn api_cidr(subnet: &Cidr) -> ApiCidr {
+    cidr(subnet.first(), subnet.prefix())
+}
+
+/// Converts an address and prefix length for the API.
+pub(crate) fn cidr(addr: Addr, prefix: u8) -> ApiCidr {
+    ApiCidr::of(addr.into(), prefix)
+}
+
+/// Converts a container's addresses for the API.
+pub(crate) fn addresses(found: Vec<(Addr, u8)>) -> weft_api::types::Addresses {
+    let cidrs = found
+        .into_iter()
+        .map(|(addr, prefix)| cidr(addr, prefix))
+        .collect();
+    weft_api::types::Addresses { cidrs }
+}
+
+/// Converts an address count for the API, saturating at 64 bits.
+pub(crate) fn countable(addresses: u128) -> u64 {
+    u64::try_from(addresses).unwrap_or(u64::MAX)
+}
+
+/// Turns the state machines' failure reasons into explanations and advice for the user.
+pub(crate) struct Reasons {
+    /// The port we listen on, and dial where no other is named.
+    pub(crate) port: u16,
+    /// Whether we were given a password.
+    pub(crate) password: bool,
+}
+
+impl Reasons {
+    /// A reason, with what to do about it.
+    pub(crate) fn explain(&self, target: Option<&Target>, why: &str) -> String {
+        let our_port = target.is_some_and(|target| target.port.is_none());
+        if let Some(address) = why.strip_prefix("no answer from ") {
+            let address = address.split(" within").next().unwrap_or_default();
+            let port = address.rsplit([':', ' ']).next().unwrap_or_default();
+            return format!("{why}: is TCP port {port} open?");
+        }
+        if why.contains("Connection refused") && our_port {
+            let port = self.port;
+            return format!(
+                "{why}: no weft listens there, or at another port than ours, {port}: then name it as HOST:PORT"
+            );
+        }
+        if why.contains(ONE_SIDE) {
+            let (we, they) = if self.password {
+                ("has one", "has none")
+            } else {
+                ("has none", "has one")
+            };
+            return format!("{ONE_SIDE}: this host {we} and the other {they}");
+        }
+        why.to_owned()
+    }
+}
+
+/// The prefix of the reason given when only one of two peers has a password.
+const ONE_SIDE: &str = "password on one side only";
+
+/// The status of a target, derived from its dials and the current connections.
+pub(crate) fn target(
+    status: TargetStatus,
+    reasons: &Reasons,
+    connections: &[out::Connection],
+) -> out::TargetStatus {
+    let to_it =
+        |connection: &&out::Connection| connection.peer.is_some() && connection.peer == status.peer;
+    let established = connections.iter().filter(to_it);
+    let connected = status.state == TargetState::Connected
+        && established
+            .clone()
+            .any(|c| c.state == out::ConnectionState::Established);
+    let mut pending = established.map(|connection| connection.info.clone());
+    let info = match (status.state, &status.last_error) {
+        (TargetState::Connected, _) if connected => String::new(),
+        (TargetState::Connected, _) => pending.next_back().unwrap_or_default(),
+        (_, Some(why)) => reasons.explain(Some(&status.target), why),
+        (_, None) => String::new(),
+    };
+    out::TargetStatus {
+        target: status.target.to_string(),
+        connected,
+        dialling: matches!(status.state, TargetState::Dialling | TargetState::Connected),
+        ourselves: status.state == TargetState::Suspended,
+        peer: status.peer,
+        info,
+    }
+}
+
+/// One line of `status connections`.
+pub(crate) fn connection(
+    status: ConnectionStatus,
+    reasons: &Reasons,
+    now: Instant,
+) -> out::Connection {
+    let address = status.address();
+    let (peer, nickname) = status
+        .peer
+        .map(|(name, nick)| (name, nick.to_string()))
+        .unzip();
+    let live = matches!(
+        status.state,
+        ConnectionState::Established | ConnectionState::Pending
+    );
+    let by_kernel = status.datapath_status == DatapathStatus::Kernel;
+    let suite = status.suite.filter(|_| !by_kernel);
+    let info = match status.datapath_status {
+        DatapathStatus::Sealed(Some(why))
+            if status.state == ConnectionState::Established && status.info.is_empty() =>
+        {
+            format!("no fastdp: {why}")
+        }
+        DatapathStatus::Kernel | DatapathStatus::Sealed(_) => {
+            reasons.explain(status.target.as_ref(), &status.info)
+        }
+    };
+    out::Connection {
+        outbound: status.outbound,
+        address,
+        state: match status.state {
+            ConnectionState::Pending => out::ConnectionState::Pending,
+            ConnectionState::Established => out::ConnectionState::Established,
+            ConnectionState::Failed => out::ConnectionState::Failed,
+            ConnectionState::Retrying => out::ConnectionState::Retrying,
+            ConnectionState::Connecting => out::ConnectionState::Connecting,
+        },
+        peer,
+        nickname,
+        overlay: live.then_some(if by_kernel {
+            out::Overlay::Fastdp
+        } else {
+            out::Overlay::Udp
+        }),
+        encrypted: suite.map(|suite| match suite {
+            Suite::ChaCha20Poly1305 => out::Suite::ChaCha20Poly1305,
+            Suite::Aes256Gcm | Suite::Aegis256 | Suite::Aegis256X2 => out::Suite::Aes256Gcm,
+        }),
+        cipher: suite.map(|suite| suite.label().to_owned()),
+        rtt_us: status
+            .rtt
+            .map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
+        mtu: status.mtu,
+        info,
+        retry_in_s: status
+            .retry_at
+            .map(|at| at.saturating_duration_since(now).as_secs()),
+    }
+}
+
+/// The address section of the report.
+pub(crate) fn ipam(ipam: &Allocator, nicknames: &BTreeMap<PeerName, String>) -> out::Ipam {
+    let status = ipam.status();
+    let nick = |peer: PeerName| nicknames.get(&peer).cloned().unwrap_or_default();
+    let electors = status.electors.iter().map(|elector| out::Elector {
+        peer: elector.peer,
+        nickname: nick(elector.peer),
+        reachable: elector.reachable,
+        acked_s: elector.acked.map(|age| age.as_secs()),
+        refuses: elector.refuses,
+    });
+    let reclaims = status.takeovers.iter().map(|takeover| out::Reclaim {
+        peer: takeover.peer,
+        nickname: nick(takeover.peer),
+        silent_s: takeover.silent.as_secs(),
+        left_s: takeover.left.as_secs(),
+        quorum: takeover.quorum,
+    });
+    let owners = status.owners.iter().map(|owner| out::Owner {
+        peer: owner.peer,
+        nickname: nick(owner.peer),
+        addresses: countable(owner.addresses),
+        permille: (owner.percent * 10.0).round() as u16,
+        reachable: owner.reachable,
+    });
+    let holders = ipam.holders().filter_map(|(container, addr, prefix)| {
+        Some(out::Holder {
+            container: ApiContainer::new(container.as_str()).ok()?,
+            cidr: cidr(addr, prefix),
+        })
+    });
+    let conflicts = status.conflicts.iter().filter_map(|conflict| {
+        Some(out::Conflict {
+            container: ApiContainer::new(conflict.container.as_str()).ok()?,
+            cidr: cidr(conflict.addr, conflict.prefix),
+            holder: conflict.holder,
+            nickname: nick(conflict.holder),
+        })
+    });
+    out::Ipam {
+        electors: electors.collect(),
+        fenced: !status.leased,
+        reclaims: reclaims.collect(),
+        status: status.state.to_string(),
+        range: api_cidr(&status.pool),
+        default_subnet: api_cidr(&status.default_subnet),
+        owners: owners.collect(),
+        active: status.active as u64,
+        holders: holders.collect(),
+        pending: status.pending.iter().filter_map(pending).collect(),
+        conflicts: conflicts.collect(),
+    }
+}
+
+/// A pending request; `prime` has no owner and is not listed.
+fn pending(request: &PendingRequest) -> Option<out::Pending> {
+    let (container, wants) = match &request.request {
+        AddressRequest::Allocate { container, subnet } => {
+            (container, format!("an address of {subnet}"))
+        }
+        AddressRequest::Claim {
+            container,
+            addr,
+            prefix,
+        } => (container, format!("{addr}/{prefix}")),
+        AddressRequest::Prime => return None,
+    };
+    Some(out::Pending {
+        container: ApiContainer::new(container.as_str()).ok()?,
+        wants,
+        waits_for: request.waits_for.to_string(),
+    })
+}
+
+/// Converts a pool error for the API.
+pub(crate) fn pool_error(error: AddPoolError) -> Failure {
+    match error {
+        AddPoolError::Unfit { .. } => Failure::bad(error),
+        AddPoolError::Overlaps { .. } => Failure::taken(error),
+        AddPoolError::TooMany => Failure::unavailable(error),
+    }
+}
+
+fn no_ipam() -> Failure {
+    Failure::missing("address allocation is switched off (--ipalloc-range \"\")")
+        .hint("give an address yourself, such as ip:10.32.0.5/12")
+}
+
+fn out_of_pool(subnet: Cidr, pool: Cidr) -> Failure {
+    let one = match IpAddr::from(subnet.first()) {
+        IpAddr::V4(first) => Ipv4Addr::from_bits(first.to_bits() | 7).into(),
+        IpAddr::V6(first) => IpAddr::from(Ipv6Addr::from_bits(first.to_bits() | 7)),
+    };
+    let prefix = subnet.prefix();
+    Failure::bad(format!(
+        "{subnet} is not in {pool}, the range addresses are given out of"
+    ))
+    .hint(format!(
+        "name one address ({one}/{prefix}), or launch with --ipalloc-range {subnet} as well"
+    ))
+}
+
+/// Converts an allocation error for the API.
+pub(crate) fn request_error(error: RequestError) -> Failure {
+    match &error {
+        RequestError::NoPool => no_ipam(),
+        RequestError::OutOfPool { subnet, pool } => out_of_pool(*subnet, *pool),
+        RequestError::TooSmall { .. }
+        | RequestError::Prefix { .. }
+        | RequestError::NotAHost { .. } => Failure::bad(error),
+        RequestError::Shared { .. }
+        | RequestError::Held { .. }
+        | RequestError::InUse { .. }
+        | RequestError::RingFull { .. } => Failure::taken(error),
+        RequestError::TooMany | RequestError::Freed { .. } | RequestError::HandedOver => {
+            Failure::unavailable(error)
+        }
+        RequestError::Remove(RemovePoolError::Unknown { .. }) => Failure::missing(error),
+        RequestError::Remove(_) => Failure::taken(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_wire::control::RefusalReason;
+
+    use super::*;
+
+    #[test]
+    fn a_reason_comes_with_what_to_look_at() {
+        let explain = |password, target: &str, why: &str| {
+            let reasons = Reasons {
+                port: 7000,
+                password,
+            };
+            reasons.explain(Some(&target.parse().unwrap()), why)
+        };
+        let one_side = RefusalReason::PasswordOnOneSide.words();
+        let refused = "Connection refused (os error 111)";
+        for (password, why, end) in [
+            (true, one_side, "this host has one and the other has none"),
+            (false, one_side, "this host has none and the other has one"),
+            (
+                true,
+                "no answer from 192.0.2.1:6783 within 5s",
+                "is TCP port 6783 open?",
+            ),
+            (
+                true,
+                "no answer from h1 port 6783 within 5 s",
+                "is TCP port 6783 open?",
+            ),
+            (true, refused, "than ours, 7000: then name it as HOST:PORT"),
+        ] {
+            let said = explain(password, "h1", why);
+            assert!(said.starts_with(why) && said.ends_with(end), "{said}");
+        }
+        assert_eq!(explain(true, "h1:6783", refused), refused);
+    }
+
+    #[test]
+    fn a_subnet_outside_the_range_is_refused_with_both_ways_out() {
+        let [subnet, pool] = ["10.50.0.0/16", "10.32.0.0/12"].map(|text| text.parse().unwrap());
+        let failure = request_error(RequestError::OutOfPool { subnet, pool });
+        assert_eq!(
+            failure.error,
+            "10.50.0.0/16 is not in 10.32.0.0/12, the range addresses are given out of"
+        );
+        assert_eq!(
+            failure.hint.unwrap(),
+            "name one address (10.50.0.7/16), or launch with --ipalloc-range 10.50.0.0/16 as well"
+        );
+    }
+}

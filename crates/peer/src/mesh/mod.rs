@@ -1,0 +1,289 @@
+//! The mesh: router, address allocator, gossip, names and MACs, and the wiring between them.
+//!
+//! These state machines never call each other. `dispatch` passes on the events of router and allocator, and `changes`
+//! what gossip brings; the rest of the peer gets an [`Event`]. `links` has the topology, `names` and `macs` the
+//! containers, `runs` the case where another peer has our name, and `barrier` decides when a connection may carry frames.
+
+mod barrier;
+mod changes;
+mod dispatch;
+mod event;
+mod links;
+mod macs;
+mod muting;
+mod names;
+mod roster;
+mod runs;
+mod targets;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Instant;
+
+use weft_dns::{Domain, NameTable};
+use weft_gossip::{Entry, Gossip, PeerInfo, StartError, Topic};
+use weft_ipam::Pools;
+use weft_router::Router;
+use weft_wire::PeerName;
+
+pub(crate) use event::{Event, Trouble};
+pub use links::Links;
+pub use macs::{Key, Macs};
+pub use runs::Duplicate;
+
+/// Changes from other peers to process before [`Mesh::poll_event`] yields, since they come in bursts.
+const MAX_CHANGES: usize = 64;
+
+/// A peer's startup settings.
+#[derive(Debug, Clone)]
+pub(crate) struct Settings {
+    /// The peer's name.
+    pub name: PeerName,
+    /// The information it publishes about itself.
+    pub info: PeerInfo,
+    /// The domain of containers' names; none without DNS.
+    pub domain: Option<Domain>,
+    /// Whether peers gossip their MACs.
+    pub mac_gossip: bool,
+    /// The number of this run, greater than that of any run before.
+    pub generation: u64,
+}
+
+/// The state machines that make peers one network.
+pub struct Mesh {
+    pub(crate) router: Router,
+    pub(crate) ipam: Pools,
+    settings: Settings,
+    /// The entries of the rest of the peer, to republish if gossip restarts.
+    published: BTreeMap<Topic, Entry>,
+    gossip: Gossip,
+    names: NameTable,
+    have_names_changed: bool,
+    macs: Macs,
+    links: Links,
+    /// The connections that carry no frames yet.
+    barriers: BTreeMap<PeerName, barrier::Barrier>,
+    targets: targets::TargetCount,
+    runs: runs::Runs,
+    is_forwarding_stale: bool,
+    /// Changes taken in during this turn.
+    changes: usize,
+    events: VecDeque<Event>,
+}
+
+impl Mesh {
+    pub(crate) fn new(
+        settings: Settings,
+        router: Router,
+        ipam: Pools,
+        names: NameTable,
+        now: Instant,
+    ) -> Result<Self, StartError> {
+        let (published, macs) = (BTreeMap::new(), Macs::default());
+        let gossip = begin_gossip(&settings, &published, &names, &macs, now)?;
+        Ok(Self {
+            router,
+            ipam,
+            runs: runs::Runs::new(now),
+            settings,
+            published,
+            gossip,
+            names,
+            have_names_changed: false,
+            macs,
+            links: Links::default(),
+            barriers: BTreeMap::new(),
+            targets: targets::TargetCount::default(),
+            is_forwarding_stale: true,
+            changes: 0,
+            events: VecDeque::new(),
+        })
+    }
+
+    /// The next event; `None` when there are none left or it is time to yield ([`Self::has_events`]).
+    pub(crate) fn poll_event(&mut self, now: Instant) -> Option<Event> {
+        loop {
+            if let Some(event) = self.events.pop_front() {
+                return Some(event);
+            } else if let Some(event) = self.ipam.poll_event() {
+                // Before router events, so that a peer's request is answered before its next one is handled.
+                self.on_ipam(event, now);
+            } else if let Some(event) = self.router.poll_event() {
+                self.on_router(event, now);
+            } else if let Some(event) = self.macs.local.poll_event() {
+                self.on_local_macs(event, now);
+            } else if let Some(event) = self.next_change() {
+                self.on_gossip(event, now);
+            } else if !self.update_router(now) {
+                return None;
+            }
+        }
+    }
+
+    /// Lets [`Self::poll_event`] take in more changes.
+    pub(crate) fn end_turn(&mut self) {
+        self.changes = 0;
+    }
+
+    /// The next event of gossip, unless it is time to yield.
+    fn next_change(&mut self) -> Option<weft_gossip::Event> {
+        if self.changes >= MAX_CHANGES {
+            return None;
+        }
+        self.gossip.poll_event().inspect(|_| self.changes += 1)
+    }
+
+    /// Whether there is more to do at once.
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty() || self.gossip.has_events()
+    }
+
+    /// Runs the timers that are due.
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        self.router.handle_timeout(now);
+        self.ipam.handle_timeout(now);
+        self.gossip.handle_timeout(now);
+        self.find_ports(now);
+    }
+
+    /// When [`Self::handle_timeout`] is due, and why.
+    pub(crate) fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
+        let all = [
+            self.router.poll_timeout(),
+            self.ipam.poll_timeout(),
+            self.gossip.poll_timeout(),
+            self.macs.local.poll_timeout(),
+        ];
+        all.into_iter().flatten().min()
+    }
+
+    /// Expires stale MACs and peers. Call every few seconds.
+    pub(crate) fn maintain(&mut self, now: Instant) {
+        self.age_macs(now);
+        self.drop_unconfirmed(now);
+        self.end_duplicate(now);
+        self.router.dismiss_muted(now);
+        self.count_targets(now);
+    }
+
+    /// Announces that this peer is leaving. Call before closing the connections.
+    pub(crate) fn withdraw_all(&mut self, now: Instant) {
+        self.gossip.withdraw_all(now);
+    }
+
+    /// Publishes an entry of this host, such as a network or a password. It replaces the entry on the same topic.
+    pub(crate) fn publish(&mut self, entry: Entry, now: Instant) {
+        let topic = entry.topic();
+        if self.published.get(&topic) != Some(&entry) {
+            self.gossip_entry(&entry, now);
+            self.published.insert(topic, entry);
+        }
+    }
+
+    /// Withdraws the entry that [`Self::publish`] made on a topic.
+    pub(crate) fn withdraw(&mut self, topic: &Topic, now: Instant) {
+        if self.published.remove(topic).is_some() {
+            self.gossip.withdraw(topic, now);
+        }
+    }
+
+    /// Withdraws the entries on some topics.
+    pub(crate) fn withdraw_where(&mut self, is_withdrawn: impl Fn(&Topic) -> bool, now: Instant) {
+        let topics: Vec<Topic> = self
+            .published
+            .keys()
+            .filter(|topic| is_withdrawn(topic))
+            .cloned()
+            .collect();
+        for topic in &topics {
+            self.withdraw(topic, now);
+        }
+    }
+
+    /// Updates what this peer publishes of itself.
+    pub(crate) fn update_info(&mut self, update: impl FnOnce(&mut PeerInfo), now: Instant) {
+        update(&mut self.settings.info);
+        self.gossip_entry(&Entry::Peer(self.settings.info.clone()), now);
+    }
+
+    /// Whether forwarding has changed since the last call.
+    pub(crate) fn take_forwarding_change(&mut self) -> bool {
+        std::mem::take(&mut self.is_forwarding_stale)
+    }
+
+    /// Whether a name was added or removed since the last call.
+    pub(crate) fn take_name_change(&mut self) -> bool {
+        std::mem::take(&mut self.have_names_changed)
+    }
+
+    /// This peer's name.
+    pub fn name(&self) -> PeerName {
+        self.settings.name
+    }
+
+    /// What this peer publishes of itself.
+    pub fn info(&self) -> &PeerInfo {
+        &self.settings.info
+    }
+
+    /// The number of this run.
+    pub fn generation(&self) -> u64 {
+        self.settings.generation
+    }
+
+    /// Connections, keys and routes.
+    pub fn router(&self) -> &Router {
+        &self.router
+    }
+
+    /// The address allocator.
+    pub fn ipam(&self) -> &Pools {
+        &self.ipam
+    }
+
+    /// The names of all containers.
+    pub fn names(&self) -> &NameTable {
+        &self.names
+    }
+
+    /// The MAC state.
+    pub fn macs(&self) -> &Macs {
+        &self.macs
+    }
+
+    /// The peer information and connections that other peers publish.
+    pub fn links(&self) -> &Links {
+        &self.links
+    }
+
+    /// What gossip has sent, received and dropped.
+    pub fn gossip_counters(&self) -> weft_gossip::Counters {
+        self.gossip.counters()
+    }
+
+    /// The peers that control messages currently reach, excluding this one.
+    pub fn reachable(&self) -> BTreeSet<PeerName> {
+        self.router.routes().control.keys().copied().collect()
+    }
+
+    fn gossip_entry(&mut self, entry: &Entry, now: Instant) {
+        if let Err(error) = self.gossip.publish(entry, now) {
+            self.events.push_back(Trouble::from(error).into());
+        }
+    }
+}
+
+/// Starts gossip with all of this peer's entries already published.
+fn begin_gossip(
+    settings: &Settings,
+    published: &BTreeMap<Topic, Entry>,
+    names: &NameTable,
+    macs: &Macs,
+    now: Instant,
+) -> Result<Gossip, StartError> {
+    let own = [Entry::Peer(settings.info.clone())].into_iter();
+    let names = names.own().map(names::entry);
+    let macs = settings.mac_gossip.then(|| macs.entries());
+    let all = own.chain(names).chain(published.values().cloned());
+    let all = all.chain(macs.into_iter().flatten()).collect();
+    Gossip::new(settings.name, settings.generation, all, now)
+}

@@ -1,0 +1,278 @@
+//! What a peer saves, in the forms that the state files have. Those forms are a promise to earlier and later releases.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+use weft_dns::NameTable;
+use weft_gossip::Kind;
+use weft_ipam::{Cidr, Saved};
+use weft_wire::{NetworkKey, PeerName};
+use zeroize::Zeroizing;
+
+/// All that a peer starts from.
+#[derive(Debug, Clone, Default)]
+pub struct State {
+    /// Ring and allocations of each address pool.
+    pub pools: Vec<Saved>,
+    /// The names of its containers.
+    pub names: Vec<NameState>,
+    /// Everything else of the state file.
+    pub sections: Sections,
+    /// Earlier passwords and its own changes.
+    pub history: History,
+    /// Where its neighbours were.
+    pub neighbours: Neighbours,
+}
+
+/// Some neighbours and their addresses.
+pub type Neighbours = BTreeMap<PeerName, SocketAddr>;
+
+/// What has changed since the last [`crate::Effect::Save`], whether or not that succeeded.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// Ring and allocations of address pools; none of one that is gone.
+    pub pools: BTreeMap<Cidr, Option<Saved>>,
+    /// The table that our own names are in.
+    pub names: Option<NameTable>,
+    /// The other sections.
+    pub sections: Option<Arc<Sections>>,
+    /// The history, which must reach the disk before the rest: it has the passwords that the state is about to lose.
+    pub history: Option<Arc<History>>,
+}
+
+/// The sections of the state file that are small enough to be replaced together.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Sections {
+    /// The number of the last run.
+    pub generation: u64,
+    /// The last run ended by `stop`, not by a crash.
+    pub stopped_cleanly: bool,
+    /// Addresses we were told to connect to.
+    pub targets: Vec<String>,
+    /// Addresses the host itself has in the network.
+    pub exposed: Vec<ExposedState>,
+    /// Interfaces of our own containers.
+    pub bindings: Vec<BindingState>,
+    /// The networks of this host, by key.
+    pub networks: BTreeMap<String, NetworkState>,
+    /// The passwords of the network, if there ever was more than one.
+    pub passwords: BTreeMap<String, PasswordState>,
+    /// Policies, gateways and services, by kind and id.
+    pub objects: BTreeMap<Kind, BTreeMap<String, SharedState>>,
+    /// Labels that operators gave our own containers, by their ids.
+    pub operator_labels: BTreeMap<String, BTreeMap<String, String>>,
+    /// Labels from container engines.
+    pub engine_labels: BTreeMap<String, BTreeMap<String, String>>,
+    /// How our own containers were attached, by their ids, for those that start again.
+    pub attachments: BTreeMap<String, Vec<AttachmentState>>,
+    /// Names of those of them that have stopped.
+    pub suspended_names: Vec<NameState>,
+    /// The node of the Kubernetes cluster that each peer runs on, or ran on last, by the peer's name.
+    pub kubernetes_nodes: BTreeMap<String, String>,
+}
+
+/// A policy, or something else that the cluster agrees on, as the state file has it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SharedState {
+    /// When it was applied or removed, Unix seconds.
+    pub since: u64,
+    /// The manifest; none once it is removed. The state is copied at every change, and this is not.
+    #[serde(
+        default,
+        serialize_with = "write_shared",
+        deserialize_with = "read_shared"
+    )]
+    pub manifest: Option<Arc<Value>>,
+}
+
+fn write_shared<S: Serializer>(manifest: &Option<Arc<Value>>, to: S) -> Result<S::Ok, S::Error> {
+    manifest.as_deref().serialize(to)
+}
+
+fn read_shared<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Arc<Value>>, D::Error> {
+    Ok(Option::deserialize(from)?.map(Arc::new))
+}
+
+/// One password, as the state file has it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PasswordState {
+    /// The key made from it, hex; none once it is removed.
+    pub key: Option<String>,
+    /// When it was added or removed, Unix seconds.
+    pub since: u64,
+}
+
+/// What a network is on this host, and who uses it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NetworkState {
+    /// Its links; none for the default network, whose names are arguments.
+    pub links: Option<Links>,
+    /// Containers, and networks of Docker's; what each said when it joined.
+    pub users: BTreeMap<String, UserState>,
+}
+
+/// The links of one network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Links {
+    /// The bridge containers are put on.
+    pub bridge: String,
+    /// The router's port on it.
+    pub tap: String,
+}
+
+impl Links {
+    /// Those of a network other than the default one, whose bridge has this name.
+    pub fn of_bridge(bridge: String) -> Self {
+        let tap = format!("{bridge}t");
+        Self { bridge, tap }
+    }
+}
+
+/// What the user of a network said.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UserState {
+    /// Whether multicast is sent into the network.
+    pub multicast: bool,
+}
+
+/// One name of one of our containers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NameState {
+    /// Fully qualified, with the trailing dot.
+    pub name: String,
+    /// The container it belongs to.
+    pub container: String,
+    /// Its address.
+    pub addr: IpAddr,
+}
+
+/// How one of our containers was attached, where that is not as `weft attach` does it without options.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AttachmentState {
+    /// The network it is on, by key.
+    pub network: String,
+    /// The addresses it was attached with.
+    pub addresses: Vec<IpAddr>,
+    /// Whether multicast leaves by it.
+    pub multicast: bool,
+    /// Whether the container has names and a way to the resolver.
+    pub dns: bool,
+    /// Rate limit in bits per second, for each direction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bandwidth: Option<u64>,
+}
+
+impl AttachmentState {
+    /// Whether nothing would be lost if it were not kept.
+    pub fn is_default(&self) -> bool {
+        self.network == default_network() && self.multicast && self.dns && self.bandwidth.is_none()
+    }
+}
+
+/// One interface of one of our containers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BindingState {
+    /// The container it belongs to.
+    pub container: String,
+    /// The network it is on, by key.
+    #[serde(default = "default_network")]
+    pub network: String,
+    /// Its MAC.
+    pub mac: String,
+    /// The host's end of it.
+    pub port: String,
+    /// Its addresses.
+    pub addresses: Vec<IpAddr>,
+}
+
+fn default_network() -> String {
+    NetworkKey::Default.to_string()
+}
+
+/// One address of the host in the network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExposedState {
+    /// Address and prefix length.
+    pub cidr: String,
+    /// Whether traffic between it and the outside is masqueraded.
+    pub masquerade: bool,
+    /// Whether containers have it as their way to the outside.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub gateway: bool,
+}
+
+/// What a host remembers of earlier passwords and of its own changes, for when it gets another password.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct History {
+    /// Earlier passwords.
+    pub passwords: PasswordHistory,
+    /// The last revision made on this host of each object, by kind and id.
+    pub changes: BTreeMap<String, BTreeMap<String, SharedState>>,
+}
+
+/// The passwords that this host has had.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PasswordHistory {
+    /// The ids of those that it knew while it had a peer, the latest last.
+    pub used: Vec<String>,
+    /// Those that a launch with another password displaced, the latest last.
+    pub displaced: Vec<Displaced>,
+}
+
+/// The passwords of a network, set aside in case the launch that displaced them was a mistake.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Displaced {
+    /// By id.
+    pub passwords: BTreeMap<String, PasswordState>,
+    /// Whether the host has had a peer since, which may have been of another network.
+    pub had_peer: bool,
+}
+
+impl From<&weft_dns::Record> for NameState {
+    fn from(record: &weft_dns::Record) -> Self {
+        Self {
+            name: record.name.to_string(),
+            container: record.container.clone(),
+            addr: record.addr,
+        }
+    }
+}
+
+/// The engine label of a container whose real labels are unknown. Every policy isolates such a container.
+pub const LABELS_LOST: &str = "weft.labels-lost";
+
+/// Bytes as lower-case hex digits.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// A key of 32 bytes; `None` if the text is anything else.
+pub fn unhex_key(text: &str) -> Option<Zeroizing<[u8; 32]>> {
+    let key = Zeroizing::new(unhex(text)?);
+    key.as_slice().try_into().ok().map(Zeroizing::new)
+}
+
+/// What [`hex`] wrote.
+pub fn unhex(text: &str) -> Option<Vec<u8>> {
+    let digits: Option<Vec<u8>> = text
+        .chars()
+        .map(|c| c.to_digit(16).and_then(|d| u8::try_from(d).ok()))
+        .collect();
+    let pairs = digits.as_deref()?.chunks_exact(2);
+    let is_whole = pairs.remainder().is_empty();
+    is_whole.then(|| pairs.map(|pair| (pair[0] << 4) | pair[1]).collect())
+}

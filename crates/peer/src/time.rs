@@ -1,0 +1,117 @@
+//! Time as the host reports it, and the run numbers that are made from it.
+//!
+//! A run number grows with each start of a peer, whatever the clock shows. It consists of the start time in seconds and 16
+//! random bits. Of two hosts with the same disk, the one that started first wins, so a slow clock must not make a copy
+//! look older: no run starts before those recorded in its state.
+
+use std::time::{Duration, Instant};
+
+/// One moment, by each of the host's clocks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Now {
+    /// For timers.
+    pub instant: Instant,
+    /// The wall clock, since 1970. It may be wrong, and may jump.
+    pub unix: Duration,
+    /// Since the host was started, including time suspended.
+    pub uptime: Duration,
+}
+
+impl Now {
+    /// The wall clock in seconds.
+    pub fn unix_seconds(self) -> u64 {
+        self.unix.as_secs()
+    }
+
+    /// The time since `earlier`; zero if that is later.
+    pub(crate) fn since(self, earlier: Instant) -> Duration {
+        self.instant.saturating_duration_since(earlier)
+    }
+
+    /// An arbitrary moment.
+    #[cfg(test)]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "an Instant cannot be made any other way"
+    )]
+    pub(crate) fn for_test() -> Self {
+        Self {
+            instant: Instant::now(),
+            unix: Duration::from_secs(WRITTEN),
+            uptime: Duration::ZERO,
+        }
+    }
+}
+
+impl std::ops::Add<Duration> for Now {
+    type Output = Self;
+
+    fn add(self, time: Duration) -> Self {
+        Self {
+            instant: self.instant + time,
+            unix: self.unix + time,
+            uptime: self.uptime + time,
+        }
+    }
+}
+
+/// The number of a run that starts now. It is greater than `before`, grows with the start time, and differs from that
+/// of a clone of this host that starts in the same second.
+///
+/// A number that no clock could have produced was forged by a member, and would leave no room above it.
+pub fn run_number(now: u64, random: u64, before: u64) -> u64 {
+    let before = (before <= latest_run(now)).then_some(before >> SHIFT);
+    let started = before.map_or(now, |before| now.max(before + 1));
+    (started << SHIFT) | (random & ((1 << SHIFT) - 1))
+}
+
+/// The best estimate of when a run with this number started, in Unix seconds.
+pub(crate) fn started(number: u64) -> u64 {
+    number >> SHIFT
+}
+
+/// The highest valid run number at this time. It grows faster than runs start, so there is always room above an
+/// accepted number.
+pub(crate) fn latest_run(now: u64) -> u64 {
+    horizon(now) << SHIFT
+}
+
+/// The latest timestamp accepted from a peer, in Unix seconds, allowing for wrong clocks. A later one was forged by a
+/// member: nothing could supersede it.
+pub(crate) fn horizon(now: u64) -> u64 {
+    now.max(WRITTEN) + CENTURY
+}
+
+const SHIFT: u32 = 16;
+/// The Unix time when this was written; no correct clock shows less.
+const WRITTEN: u64 = 1_760_000_000;
+/// In seconds.
+const CENTURY: u64 = 100 * 365 * 86_400;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: u64 = 1_800_000_000;
+
+    #[test]
+    fn a_run_is_newer_than_the_last_one_whatever_the_clock_shows() {
+        let first = run_number(NOW, 7, 0);
+        assert_eq!(started(first), NOW);
+        assert!(run_number(NOW + 60, 0, first) > first);
+        for clock in [0, NOW - 86_400, NOW] {
+            let copy = run_number(clock, 0, first);
+            assert!(copy > first && started(copy) > started(first), "{clock}");
+        }
+    }
+
+    #[test]
+    fn a_lie_does_not_last() {
+        for lie in [u64::MAX, latest_run(NOW) + 1] {
+            assert_eq!(started(run_number(NOW, 3, lie)), NOW);
+        }
+        // What others take in can be outdone, and that is taken in a moment later.
+        let next = run_number(NOW, 0, latest_run(NOW));
+        assert!(next > latest_run(NOW) && next <= latest_run(NOW + 2));
+    }
+}
