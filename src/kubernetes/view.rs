@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use weft_desired::policy::{Labels, Namespaces, Policy, PolicyId};
 use weft_kubernetes::{Namespace, NetworkPolicy, Node, Object, Pod, Update};
+use weft_peer::{ClusterPolicy, ClusterView};
 
 use super::pod::{self, Name, PodRef};
 
@@ -24,7 +25,7 @@ pub(crate) struct View {
     /// The pods of this node.
     pub(crate) pods: Map<PodInfo>,
     pub(crate) namespaces: Map<NamespaceInfo>,
-    pub(crate) policies: Map<PolicyInfo>,
+    pub(crate) policies: Map<ClusterPolicy>,
     /// Something is known from the last run.
     pub(super) is_resumed: bool,
     pub(super) sync_states: [SyncState; 4],
@@ -63,16 +64,6 @@ pub(crate) struct PodInfo {
 pub(crate) struct NamespaceInfo {
     uid: String,
     labels: Labels,
-}
-
-/// A policy.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PolicyInfo {
-    pub(crate) policy: Arc<Policy>,
-    /// When it was made, Unix seconds.
-    pub(crate) since: u64,
-    /// Why it is not understood, if so.
-    pub(crate) fault: Option<String>,
 }
 
 /// An object that is in the view.
@@ -165,58 +156,52 @@ impl View {
         )
     }
 
-    /// Whether it is known which nodes there are, or were.
-    pub(crate) fn has_nodes(&self) -> bool {
-        self.is_resumed || self.sync_states[Kind::Nodes as usize].is_listed
-    }
-
     /// The labels of a pod, if it is one of this node.
     pub(crate) fn labels(&self, pod: &PodRef) -> Option<&Labels> {
         let found = self.pods.get(&pod.name)?;
         pod.is(&found.identity).then_some(&found.labels)
     }
 
-    /// The labels of all namespaces.
-    pub(crate) fn namespace_labels(&self) -> Namespaces {
-        let all = self.namespaces.iter();
-        all.map(|((_, name), info)| (name.clone(), info.labels.clone()))
-            .collect()
-    }
-
-    /// Whether there is a node of this name.
-    pub(crate) fn has_node(&self, name: &str) -> bool {
-        let name = (String::new(), name.to_owned());
-        self.nodes.contains_key(&name)
-    }
-
-    /// A unique identifier for this cluster.
-    pub(crate) fn cluster(&self) -> Option<&str> {
-        let system = (String::new(), "kube-system".to_owned());
-        let system = self.namespaces.get(&system)?;
-        Some(system.uid.as_str()).filter(|uid| !uid.is_empty())
-    }
-
-    /// Messages about failing updates, one per reason.
-    pub(crate) fn faults(&self, now: Instant) -> Vec<String> {
-        let mut reasons: BTreeMap<&str, (Vec<&str>, u64)> = BTreeMap::new();
+    /// What the peer on this node needs of it.
+    pub(super) fn for_peer(&self, server: String, node: String) -> ClusterView {
+        let system = self
+            .namespaces
+            .get(&(String::new(), "kube-system".to_owned()));
+        let has_nodes = self.is_resumed || self.sync_states[Kind::Nodes as usize].is_listed;
+        let namespaces: Namespaces = self
+            .namespaces
+            .iter()
+            .map(|((_, name), info)| (name.clone(), info.labels.clone()))
+            .collect();
+        let mut faults = BTreeMap::new();
         for kind in Kind::ALL {
             if let Some((since, why)) = self.fault(kind) {
-                let (kinds, longest) = reasons.entry(why).or_default();
+                let (kinds, first) = faults.entry(why.clone()).or_insert((Vec::new(), *since));
                 kinds.push(kind.label());
-                *longest = (*longest).max(now.saturating_duration_since(*since).as_secs());
+                *first = (*first).min(*since);
             }
         }
-        let words = |(why, (kinds, seconds)): (&str, (Vec<&str>, u64))| {
-            format!("no news of {} for {seconds} s: {why}", kinds.join(", "))
-        };
-        reasons.into_iter().map(words).collect()
-    }
-
-    /// Each kind, and whether its updates are arriving.
-    pub(crate) fn watches(&self) -> impl Iterator<Item = (&'static str, bool)> {
-        Kind::ALL
-            .into_iter()
-            .map(|kind| (kind.label(), self.is_current(kind)))
+        ClusterView {
+            server,
+            node,
+            id: system
+                .map(|system| system.uid.clone())
+                .filter(|uid| !uid.is_empty()),
+            nodes: self
+                .nodes
+                .iter()
+                .map(|((_, name), address)| (name.clone(), *address))
+                .collect(),
+            nodes_unknown: (!has_nodes).then(|| self.why_unknown(&[Kind::Nodes])),
+            are_nodes_current: self.is_current(Kind::Nodes),
+            policies: self.policies.values().cloned().collect(),
+            namespaces: Arc::new(namespaces),
+            current: Kind::ALL
+                .into_iter()
+                .map(|kind| (kind.label().to_owned(), self.is_current(kind)))
+                .collect(),
+            faults,
+        }
     }
 }
 
@@ -268,37 +253,39 @@ impl Mirrored for Namespace {
 }
 
 impl Mirrored for NetworkPolicy {
-    type Info = PolicyInfo;
+    type Info = ClusterPolicy;
     const KIND: Kind = Kind::Policies;
 
-    fn info(self) -> Option<PolicyInfo> {
+    fn info(self) -> Option<ClusterPolicy> {
         let made = self.metadata.creation_timestamp.as_deref();
         let since = made.and_then(unix_seconds).unwrap_or_default();
-        PolicyInfo::new(name(&self), self.spec, since)
+        read_policy(name(&self), self.spec, since)
     }
 
-    fn all(view: &mut View) -> &mut Map<PolicyInfo> {
+    fn all(view: &mut View) -> &mut Map<ClusterPolicy> {
         &mut view.policies
     }
 }
 
-impl PolicyInfo {
-    /// Parses a policy. One that is not understood denies all traffic. `None` if its name is invalid, which the server
-    /// never allows.
-    pub(super) fn new((namespace, name): Name, spec: Value, since: u64) -> Option<Self> {
-        let id = PolicyId::new(&namespace, &name).ok()?;
-        let metadata = json!({ "namespace": namespace, "name": name });
-        let read = Policy::new(json!({ "metadata": metadata, "spec": spec }));
-        let (policy, fault) = match read {
-            Ok(policy) => (policy, None),
-            Err(error) => (Policy::closed(id, &spec), Some(error.to_string())),
-        };
-        Some(Self {
-            policy: Arc::new(policy),
-            since,
-            fault,
-        })
-    }
+/// Parses a policy. One that is not understood denies all traffic. `None` if its name is invalid, which the server
+/// never allows.
+pub(super) fn read_policy(
+    (namespace, name): Name,
+    spec: Value,
+    since: u64,
+) -> Option<ClusterPolicy> {
+    let id = PolicyId::new(&namespace, &name).ok()?;
+    let metadata = json!({ "namespace": namespace, "name": name });
+    let read = Policy::new(json!({ "metadata": metadata, "spec": spec }));
+    let (policy, fault) = match read {
+        Ok(policy) => (policy, None),
+        Err(error) => (Policy::closed(id, &spec), Some(error.to_string())),
+    };
+    Some(ClusterPolicy {
+        policy: Arc::new(policy),
+        since,
+        fault,
+    })
 }
 
 /// The time of `2026-01-31T12:00:00Z` (RFC 3339, as the API writes it).

@@ -13,8 +13,8 @@ use weft_desired::gateway::Gateway;
 use weft_desired::policy::Policy;
 use weft_desired::service::Service;
 use weft_dns::{Domain, Name};
-use weft_gossip::Object;
 use weft_ipam::{Init, Pools, PoolsConfig, Rules, Saved, Times};
+use weft_peer::Object;
 use weft_router::Target;
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
@@ -162,8 +162,8 @@ fn name(text: &str) -> Result<(), String> {
 fn objects<T: Object>(place: &str, kept: &BTreeMap<String, SharedState>) -> Vec<String> {
     let is_wrong = |(id, kept): &(&String, &SharedState)| {
         let manifest = kept.manifest.as_ref();
-        let object = manifest.map(|manifest| T::parse(&manifest.to_string()));
-        object.is_some_and(|object| object.is_none_or(|object| object.id().to_string() != **id))
+        let object = manifest.map(|manifest| T::decode(&manifest.to_string()));
+        object.is_some_and(|object| object.is_none_or(|object| object.id() != **id))
     };
     let wrong = kept.iter().filter(is_wrong);
     wrong

@@ -10,12 +10,10 @@ use std::net::IpAddr;
 
 use tracing::info;
 use weft_ipam::{Addr, Allocation, Cidr, ContainerId, Saved};
+use weft_peer::state::LABELS_LOST;
 use weft_wire::PeerName;
 
 use super::{BindingState, Links, PoolState, RingError, State};
-
-/// The engine label of a container whose real labels are unknown. Every policy isolates such a container.
-pub(crate) const LABELS_LOST: &str = "weft.labels-lost";
 
 /// A running container's interface that only the kernel knows of.
 #[derive(Debug)]

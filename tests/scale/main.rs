@@ -22,7 +22,7 @@
 
 #[path = "../netns/api_server.rs"]
 mod api_server;
-#[path = "../cluster/bounds.rs"]
+#[path = "../sim/src/bounds.rs"]
 mod bounds;
 #[path = "../netns/callers.rs"]
 mod callers;

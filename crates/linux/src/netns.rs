@@ -7,6 +7,7 @@
 
 use std::fs::File;
 use std::io;
+use std::marker::PhantomData;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -103,19 +104,6 @@ pub fn run_in<T: Send>(ns: &NetNs, f: impl FnOnce() -> T + Send) -> io::Result<T
     on_thread(|| ns.enter().map(|()| f()))?
 }
 
-/// [`run_in`] for callers that must not block.
-///
-/// # Errors
-/// As [`run_in`].
-pub(crate) async fn run_in_background<T: Send + 'static>(
-    ns: &NetNs,
-    f: impl FnOnce() -> T + Send + 'static,
-) -> io::Result<T> {
-    let ns = ns.try_clone()?;
-    let done = tokio::task::spawn_blocking(move || run_in(&ns, f));
-    done.await.map_err(io::Error::other)?
-}
-
 fn on_thread<T: Send>(f: impl FnOnce() -> T + Send) -> io::Result<T> {
     /// Not generic, so that starting a thread is compiled once instead of for each caller.
     fn run(f: Box<dyn FnOnce() + Send + '_>) -> io::Result<()> {
@@ -186,6 +174,38 @@ fn in_both<T>(ns: &NetNs, f: impl AsyncFnOnce(Netlink, Netlink) -> T) -> Result<
         let there = Netlink::new()?;
         Ok(f(here, there).await)
     })
+}
+
+/// A thread that visits one namespace after another.
+pub(crate) struct Tour {
+    /// The namespace in which it began, and a socket there.
+    pub(crate) home: NetNs,
+    pub(crate) host: Netlink,
+    /// Keeps it on its thread.
+    thread: PhantomData<*const ()>,
+}
+
+impl Tour {
+    /// Runs something on a thread of its own, with a runtime, and blocks until it is done.
+    pub(crate) fn run<T: Send>(f: impl AsyncFnOnce(&Self) -> T + Send) -> Result<T, EnterError> {
+        let toured = on_thread(|| {
+            let toured = crate::executor::block_on(async {
+                let tour = Self {
+                    home: NetNs::current().map_err(EnterError::Enter)?,
+                    host: Netlink::new()?,
+                    thread: PhantomData,
+                };
+                Ok(f(&tour).await)
+            });
+            toured.map_err(EnterError::Thread)?
+        });
+        toured.map_err(EnterError::Thread)?
+    }
+
+    /// Moves the thread into a namespace.
+    pub(crate) fn enter(&self, ns: &NetNs) -> Result<(), EnterError> {
+        ns.enter().map_err(EnterError::Enter)
+    }
 }
 
 nix::ioctl_none! {

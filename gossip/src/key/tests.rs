@@ -227,16 +227,20 @@ fn entry() -> impl Strategy<Value = Entry> {
             proptest::sample::select(&Kind::ALL[..]),
             "\\PC{1,40}",
             proptest::option::of("\\PC{0,40}"),
-            any::<u64>()
+            any::<u64>(),
+            vec(any::<u64>(), 0..=Revision::MAX_AFTER)
         )
-            .prop_map(|(kind, id, manifest, since)| Entry::Shared(
+            .prop_map(|(kind, id, manifest, since, after)| Entry::Shared(
                 kind,
                 id,
                 Revision {
                     since,
-                    manifest: manifest.map(Into::into)
+                    manifest: manifest.map(Into::into),
+                    after
                 }
             )),
+        proptest::collection::btree_set("\\PC{1,9}", 0..4)
+            .prop_map(|keys| Entry::WantedLabels(crate::WantedLabels(keys))),
         (
             "\\PC{1,40}",
             btree_map("[^=]{0,9}", "\\PC{0,9}", 0..4),

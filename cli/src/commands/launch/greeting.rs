@@ -9,7 +9,7 @@ use weft_linux::executor::block_on;
 use crate::{GlobalArgs, Output};
 
 /// The warning for a network without a password; `launch` uses its own wording.
-pub const OPEN: &str = "no password: anybody who reaches this port can join. `weft password` makes one; launch all peers with it in WEFT_PASSWORD or --password-file";
+pub const OPEN: &str = weft_api::report::OPEN_WARNING;
 
 /// Prints to standard error the status of a newly started router, and how other hosts can join it.
 pub fn greet(global: &GlobalArgs) {

@@ -20,24 +20,9 @@ pub fn overshadowed<'a>(
     ))
 }
 
-/// Candidate backends.
-#[derive(Debug)]
-pub struct Candidates {
-    /// Of hosts within reach.
-    pub reached: Vec<Container>,
-    /// On hosts that were just lost and may be back soon, for example after a router upgrade.
-    pub lost: Vec<Container>,
-}
-
-impl Candidates {
-    /// Selects the backends. If there are no others, uses those on lost hosts, so that connections wait for them.
-    pub fn balance(&self, service: &Arc<Service>) -> Balanced {
-        balance(service, &self.reached, &self.lost)
-    }
-}
-
-/// As [`Candidates::balance`].
-pub(super) fn balance<C: Borrow<Container>>(
+/// Selects a service's backends among the containers of hosts within reach. If there are none, uses those of hosts that were
+/// just lost and may be back soon, for example after a router upgrade, so that connections wait for them.
+pub fn balance<C: Borrow<Container>>(
     service: &Arc<Service>,
     reached: &[C],
     lost: &[C],

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 
 use thiserror::Error;
 use weft_api::service as api;
-use weft_gossip::{Kind, Object};
 
 /// A service that all peers agree on.
 ///
@@ -80,25 +79,6 @@ impl Service {
     }
 }
 
-impl Object for Service {
-    const KIND: Kind = Kind::Service;
-    type Id = String;
-    const MAX: usize = 512;
-
-    fn id(&self) -> &String {
-        &self.spec.name
-    }
-
-    fn manifest(&self) -> String {
-        // Every field can be represented in JSON.
-        serde_json::to_string(&self.spec).unwrap_or_default()
-    }
-
-    fn parse(manifest: &str) -> Option<Self> {
-        Self::new(serde_json::from_str(manifest).ok()?).ok()
-    }
-}
-
 /// Validates everything except the addresses, which may not be allocated yet.
 pub fn check(spec: &api::Service) -> Result<(), ServiceError> {
     if !is_name(&spec.name) {
@@ -148,11 +128,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn it_is_read_back_and_what_makes_no_sense_is_refused() {
-        let web = service(&json!({})).unwrap();
-        assert_eq!(Service::parse(&web.manifest()), Some(web.clone()));
-        let later = web.manifest().replacen('{', r#"{"more":1,"#, 1);
-        assert_eq!(Service::parse(&later), None);
+    fn what_makes_no_sense_is_refused() {
         let twice = json!([{ "port": 80, "target": 80 }, { "port": 80, "target": 81 }]);
         for (wrong, said) in [
             (json!({ "name": "a b" }), "not a valid service name"),

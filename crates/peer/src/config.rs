@@ -1,0 +1,181 @@
+//! What a peer is told when it starts.
+
+use std::net::{SocketAddr, SocketAddrV4};
+
+use weft_api::Cidr as ApiCidr;
+use weft_dns::Domain;
+use weft_gossip::{DefaultRange, PeerInfo};
+use weft_ipam::{Cidr, Init, Rules, Times};
+use weft_router::{Identity, Psk, Target};
+use weft_wire::control::Suite;
+use weft_wire::{Nickname, PeerName, PeerUid};
+
+use crate::time;
+
+/// The settings of one run.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The peer's name.
+    pub name: PeerName,
+    /// What people call it at the start.
+    pub nickname: Nickname,
+    /// Random for each run.
+    pub uid: PeerUid,
+    /// The number of this run, from [`crate::run_number`].
+    pub generation: u64,
+    /// The release of the program.
+    pub version: &'static str,
+    /// Connections.
+    pub mesh: MeshConfig,
+    /// Addresses.
+    pub ipam: IpamConfig,
+    /// Names; none if DNS is switched off.
+    pub dns: Option<DnsConfig>,
+    /// The default network's bridge.
+    pub bridge: String,
+    /// Where the state found at the start was put, if it was a copy of another host's.
+    pub copied_state: Option<String>,
+    /// The rule that is switched off. Only the simulation does that, to prove that its checks notice.
+    pub broken: Option<Rule>,
+}
+
+/// Connection settings.
+#[derive(Debug, Clone)]
+pub struct MeshConfig {
+    /// The cluster's name, which is part of every key made from a password.
+    pub cluster: String,
+    /// Whether the router was launched with a password.
+    pub password: bool,
+    /// The TCP and UDP port.
+    pub port: u16,
+    /// The addresses at which others reach us, as configured by the operator.
+    pub advertised: Vec<SocketAddr>,
+    /// Whether peers learned by gossip are dialled.
+    pub discovery: bool,
+    /// The most connections; 0 for no limit.
+    pub conn_limit: usize,
+    /// The subnets over which frames may go in clear.
+    pub trusted: Vec<ApiCidr>,
+    /// The same, as connections are compared with them.
+    pub trusted_subnets: Vec<Cidr>,
+    /// The ciphers in order of preference.
+    pub ciphers: Vec<Suite>,
+    /// The port of the fast datapath, unless it is switched off.
+    pub fast_port: Option<u16>,
+    /// The MTU of containers' interfaces.
+    pub mtu: u16,
+    /// Whether MACs are published to other peers and accepted from them.
+    pub mac_gossip: bool,
+    /// Whether we answer address resolution requests on the owner's behalf.
+    pub arp_answers: bool,
+    /// Whether containers may get TCP packets of more than 64 KiB.
+    pub big_tcp: bool,
+    /// The peers to dial.
+    pub targets: Vec<Target>,
+    /// Whether the peers of the last run are connected to, too.
+    pub resume: bool,
+}
+
+/// Address allocation settings.
+#[derive(Debug, Clone)]
+pub struct IpamConfig {
+    /// None if allocation is switched off. Those of IPv4 first; the first of each family is the default one.
+    pub pools: Vec<Cidr>,
+    /// Where containers get their addresses from: one of each family there are pools of, IPv4 first.
+    pub default_subnets: Vec<Cidr>,
+    /// How the first ring is made.
+    pub init: Init,
+    /// Whether another system gives out addresses of the pools, too.
+    pub shared: bool,
+    /// The durations of leases and takeovers.
+    pub times: Times,
+    /// The allocator's safety rules, which only the simulation switches off.
+    pub rules: Rules,
+}
+
+/// The resolver's settings, as far as the peer needs them.
+#[derive(Debug, Clone)]
+pub struct DnsConfig {
+    /// The domain of container names.
+    pub domain: Domain,
+    /// The address that containers ask, on every host's bridge.
+    pub listen: SocketAddrV4,
+    /// How long clients may keep an answer, in seconds.
+    pub ttl: u32,
+}
+
+/// A safety rule of the peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rule {
+    /// A connection carries frames only when both ends have the same ring and policies.
+    Barrier,
+    /// The removal of an object is saved like the object.
+    Tombstones,
+    /// A revocation ends connections before it publishes the new password.
+    DisconnectFirst,
+    /// A host leaves a gateway to a candidate of lower rank.
+    Ranks,
+    /// Rules follow the containers of other hosts.
+    RemoteLabels,
+    /// Replies and address messages wait for the disk.
+    SaveFirst,
+}
+
+impl Config {
+    /// Whether a rule holds.
+    pub(crate) fn keeps(&self, rule: Rule) -> bool {
+        self.broken != Some(rule)
+    }
+
+    /// The port of the fast datapath, or why it is off.
+    pub fn fast_datapath(&self) -> Result<u16, &'static str> {
+        match self.mesh.fast_port {
+            None => Err("switched off (--no-fastdp)"),
+            Some(_) if !self.mesh.mac_gossip => Err("switched off (--no-mac-gossip)"),
+            Some(_) if self.mesh.trusted.is_empty() => Err("no subnet is trusted"),
+            Some(port) => Ok(port),
+        }
+    }
+
+    /// What this peer first publishes about itself.
+    pub(crate) fn peer_info(&self) -> PeerInfo {
+        let range = |pool: Cidr| DefaultRange {
+            first: pool.first().into(),
+            prefix: pool.prefix(),
+        };
+        PeerInfo {
+            nickname: self.nickname.clone(),
+            uid: self.uid,
+            port: self.mesh.port,
+            addresses: self.mesh.advertised.clone(),
+            mtu: self.mesh.mtu,
+            version: self.version.to_owned(),
+            started: time::started(self.generation),
+            node: None,
+            ranges: Cidr::first_of_each_family(&self.ipam.pools)
+                .into_iter()
+                .map(range)
+                .collect(),
+        }
+    }
+
+    pub(crate) fn router(&self, identity: Identity, psks: Vec<Psk>) -> weft_router::Config {
+        weft_router::Config {
+            identity,
+            name: self.name,
+            nickname: self.nickname.clone(),
+            uid: self.uid,
+            started: time::started(self.generation),
+            psks,
+            cluster: self.mesh.cluster.clone(),
+            port: self.mesh.port,
+            mtu: self.mesh.mtu,
+            version: self.version.to_owned(),
+            pools: self.ipam.pools.iter().map(Cidr::to_string).collect(),
+            conn_limit: self.mesh.conn_limit,
+            discovery: self.mesh.discovery,
+            trusted: self.mesh.trusted_subnets.clone(),
+            ciphers: self.mesh.ciphers.clone(),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The envelope of messages between hosts that are neither gossip nor the allocator's.
+//!
+//! ```text
+//!  '?' (1) | 0: question, 1: answer (1) | number of the survey (8) | the host as JSON, in an answer
+//!  '?' (1) | 2: hosts are revoked (1) | 0 (8) | who, and the new password, as JSON
+//!  '?' (1) | 3: the sender's standing (1) | 0 (8) | its passwords, as JSON
+//! ```
+
+/// The first byte. Allocator messages begin with their version, which is much lower.
+pub(crate) const HOST_MESSAGE: u8 = b'?';
+
+pub(crate) const QUESTION: u8 = 0;
+pub(crate) const ANSWER: u8 = 1;
+pub(crate) const REVOCATION: u8 = 2;
+pub(crate) const STANDING: u8 = 3;
+
+/// The first release that knows these messages.
+const SINCE: (u64, u64) = (0, 2);
+
+/// Whether a release knows these messages.
+pub(crate) fn is_understood_by(version: &str) -> bool {
+    let mut parts = version
+        .split(['.', '-'])
+        .map(|part| part.parse::<u64>().ok());
+    let release = parts.next().flatten().zip(parts.next().flatten());
+    release.is_some_and(|release| release >= SINCE)
+}
+
+pub(crate) fn header(kind: u8, number: u64) -> Vec<u8> {
+    [&[HOST_MESSAGE, kind], number.to_be_bytes().as_slice()].concat()
+}
+
+/// The kind, the number and the JSON of a message.
+pub(crate) fn parse(body: &[u8]) -> Option<(u8, u64, &[u8])> {
+    let ([HOST_MESSAGE, kind], rest) = body.split_first_chunk()? else {
+        return None;
+    };
+    let (number, text) = rest.split_first_chunk()?;
+    Some((*kind, u64::from_be_bytes(*number), text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_releases_that_know_the_question_are_asked() {
+        for (version, expected) in [
+            ("0.1.0", false),
+            ("0.2.0", true),
+            ("0.2.0-rc.1", true),
+            ("0.10.3", true),
+            ("1.0.0", true),
+            ("", false),
+            ("nightly", false),
+        ] {
+            assert_eq!(is_understood_by(version), expected, "{version}");
+        }
+    }
+
+    #[test]
+    fn a_message_is_read_back_and_those_of_allocators_are_left_alone() {
+        let message = [header(ANSWER, 7), b"{}".to_vec()].concat();
+        assert_eq!(parse(&message), Some((ANSWER, 7, b"{}".as_slice())));
+        assert_eq!(parse(&[3, 4, 10, 0, 0, 0, 8, 1, 0, 0]), None);
+        assert_eq!(parse(&message[..9]), None);
+        assert_eq!(parse(b""), None);
+    }
+}

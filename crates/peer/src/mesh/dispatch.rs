@@ -1,0 +1,108 @@
+//! Dispatches router and allocator events to the other state machines.
+
+use std::time::Instant;
+
+use weft_gossip::{Entry, Topic};
+use weft_ipam::{Cidr, Digest, Event as IpamEvent};
+use weft_router::Event as RouterEvent;
+use weft_wire::PeerName;
+use weft_wire::control::RefusalReason;
+
+use super::{Event, Mesh, Trouble};
+use crate::host_message::{HOST_MESSAGE, REVOCATION};
+
+impl Mesh {
+    pub(crate) fn on_router(&mut self, event: RouterEvent, now: Instant) {
+        match &event {
+            RouterEvent::Gossip { from, .. } if self.router.is_muted(*from) => return,
+            RouterEvent::Message { body, .. } if body.starts_with(&[HOST_MESSAGE, REVOCATION]) => {
+                self.flush_gossip(now);
+            }
+            RouterEvent::Gossip { from, bytes } => {
+                return self.gossip.handle_message(*from, bytes, now);
+            }
+            RouterEvent::Message { from, body } if body.first() != Some(&HOST_MESSAGE) => {
+                return self.on_address_message(*from, body, now);
+            }
+            RouterEvent::LinksChanged => return self.publish_links(now),
+            RouterEvent::RoutesChanged => {
+                self.is_forwarding_stale = true;
+                let reachable = self.reachable();
+                return self.ipam.set_reachable(reachable, now);
+            }
+            RouterEvent::Connected { peer, hello, .. } => {
+                self.router.unmute(*peer);
+                self.links.set_port(*peer, hello.port);
+                self.raise_barrier(*peer);
+                self.gossip.handle_connected(*peer);
+                self.set_neighbours(now);
+                self.ipam.handle_connected(*peer, now);
+                self.count_targets(now);
+            }
+            RouterEvent::Disconnected { peer, .. } => {
+                self.router.unmute(*peer);
+                self.drop_barrier(*peer);
+                self.set_neighbours(now);
+                self.ipam.handle_disconnected(*peer, now);
+                self.is_forwarding_stale = true;
+            }
+            RouterEvent::Established { .. } => self.is_forwarding_stale = true,
+            RouterEvent::Remote { .. } => self.publish_links(now),
+            RouterEvent::TargetsChanged
+            | RouterEvent::Refused {
+                reason: RefusalReason::OwnAddress,
+                ..
+            } => self.count_targets(now),
+            RouterEvent::Dial { .. }
+            | RouterEvent::Transmit { .. }
+            | RouterEvent::Close { .. }
+            | RouterEvent::InstallSend { .. }
+            | RouterEvent::InstallReceive { .. }
+            | RouterEvent::RetireReceive { .. }
+            | RouterEvent::SendHeartbeat { .. }
+            | RouterEvent::PunchHole { .. }
+            | RouterEvent::SendProbe { .. }
+            | RouterEvent::Limit { .. }
+            | RouterEvent::Uninstall { .. }
+            | RouterEvent::Message { .. }
+            | RouterEvent::FastDatapath { .. }
+            | RouterEvent::Refused { .. } => {}
+        }
+        self.events.push_back(Event::Router(event));
+    }
+
+    pub(crate) fn on_ipam(&mut self, event: IpamEvent, now: Instant) {
+        match &event {
+            IpamEvent::Announce { pool, digest } => return self.announce_ring(*pool, *digest, now),
+            IpamEvent::Synced { peer } => return self.on_equal_rings(*peer, now),
+            // This may have resolved a conflict.
+            IpamEvent::Persist(_) => self.is_forwarding_stale = true,
+            IpamEvent::Forget(pool) => self.gossip.withdraw(&Topic::Ring(pool.to_string()), now),
+            // The container is cut off: the data plane drops its traffic, and its names are removed.
+            IpamEvent::Conflict { container, .. } => {
+                self.is_forwarding_stale = true;
+                self.remove_names_of(container.as_str(), now);
+            }
+            IpamEvent::Send { .. } | IpamEvent::Answer { .. } | IpamEvent::Joined(_) => {}
+        }
+        self.events.push_back(Event::Ipam(Box::new(event)));
+    }
+
+    pub(crate) fn announce_ring(&mut self, pool: Cidr, digest: Digest, now: Instant) {
+        self.gossip_entry(&Entry::Ring(pool.to_string(), digest.to_string()), now);
+    }
+
+    pub(crate) fn set_neighbours(&mut self, now: Instant) {
+        let connected = self.router.connected().into_iter().collect();
+        self.gossip.set_neighbours(&connected, now);
+    }
+
+    fn on_address_message(&mut self, from: PeerName, body: &[u8], now: Instant) {
+        if self.router.is_muted(from) {
+            return;
+        }
+        if let Err(error) = self.ipam.handle_message(from, body, now) {
+            self.events.push_back(Trouble::Message(from, error).into());
+        }
+    }
+}

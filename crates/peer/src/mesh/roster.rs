@@ -1,0 +1,93 @@
+//! Who the other peers are, what people call them, and how they are reached.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_api::report::Reach;
+use weft_wire::PeerName;
+
+use super::Mesh;
+use crate::Failure;
+
+impl Mesh {
+    /// How frames get to a peer.
+    pub(crate) fn reach(&self, peer: PeerName) -> Reach {
+        if peer == self.name() {
+            return Reach::Us;
+        }
+        match self.router.routes().unicast.get(&peer) {
+            None => Reach::Unreachable,
+            Some(via) if *via == peer => Reach::Direct,
+            Some(via) => Reach::Via(*via),
+        }
+    }
+
+    /// The peers that own addresses, whether they are still known otherwise or not.
+    pub(crate) fn address_owners(&self) -> BTreeSet<PeerName> {
+        let owners = self.ipam.iter().flat_map(|pool| pool.status().owners);
+        owners.map(|owner| owner.peer).collect()
+    }
+
+    /// Whether a local container holds any address.
+    pub(crate) fn holds_address(&self, container: &str) -> bool {
+        !self
+            .ipam
+            .lookup(&weft_ipam::ContainerId::new(container))
+            .is_empty()
+    }
+
+    /// The nickname that a peer publishes; empty if it publishes none.
+    pub(crate) fn nickname(&self, peer: PeerName) -> &str {
+        if peer == self.name() {
+            return self.info().nickname.as_str();
+        }
+        self.links
+            .info()
+            .get(&peer)
+            .map_or("", |info| info.nickname.as_str())
+    }
+
+    /// The nicknames of current and former peers, including this one.
+    pub(crate) fn nicknames(&self) -> BTreeMap<PeerName, String> {
+        let mut all = BTreeMap::new();
+        for (name, nickname) in self.router.connections().into_iter().filter_map(|c| c.peer) {
+            all.insert(name, nickname.to_string());
+        }
+        for (name, info) in self.links.info() {
+            all.insert(*name, info.nickname.to_string());
+        }
+        all.insert(self.name(), self.info().nickname.to_string());
+        let taken: BTreeSet<String> = all.values().cloned().collect();
+        for (name, nickname) in self.links.former() {
+            // If a host came back as a new peer, its nickname now refers to that peer.
+            if !taken.contains(nickname.as_str()) {
+                all.entry(*name).or_insert_with(|| nickname.to_string());
+            }
+        }
+        all
+    }
+
+    /// The nicknames of these peers, or the names of those that have none.
+    pub(crate) fn display_names(&self, peers: impl Iterator<Item = PeerName>) -> Vec<String> {
+        let nicknames = self.nicknames();
+        peers
+            .map(|peer| nicknames.get(&peer).cloned().unwrap_or(peer.to_string()))
+            .collect()
+    }
+
+    /// The peer with this name or nickname.
+    pub(crate) fn find_peer(&self, text: &str) -> Result<PeerName, Failure> {
+        if let Ok(name) = text.parse() {
+            return Ok(name);
+        }
+        let mut found = self
+            .nicknames()
+            .into_iter()
+            .filter(|(_, nickname)| nickname == text);
+        match (found.next(), found.next()) {
+            (Some((name, _)), None) => Ok(name),
+            (None, _) => Err(Failure::missing(format!("no peer is called {text:?}"))
+                .hint("`weft status ipam` lists the peers; a name like 3a:01:02:03:04:05 always works")),
+            (Some(_), Some(_)) => Err(Failure::bad(format!("several peers are called {text:?}")).hint("use the name instead")),
+        }
+    }
+}

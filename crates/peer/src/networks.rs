@@ -1,0 +1,329 @@
+//! The networks beside the default one: which ones this host is in and why, and which ones other hosts are in.
+//!
+//! A host is in a network as long as a local container or Docker network uses it. This is saved, so that the networks come
+//! back with the router, before any container asks. Every peer publishes its networks, and all network numbers are derived
+//! from that. The links of a network are named after the default bridge and a number, such as `weft-3fa2c1` and
+//! `weft-3fa2c1t`.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use tracing::{info, warn};
+use weft_api::report;
+use weft_desired::LinkNames;
+use weft_gossip::{Entry, Topic};
+use weft_router::networks::{Networks as Numbers, choices};
+use weft_wire::{Network, NetworkKey, PeerName};
+
+use crate::mesh::Mesh;
+use crate::state::{Links, NetworkState, Sections, UserState};
+use crate::{Failure, Ticket};
+
+/// Bytes of the default bridge's name kept in other bridges' names; Linux allows 15 in all.
+const MAX_PREFIX: usize = 7;
+/// How many names to try, since other links may already have them.
+const MAX_TRIES: usize = 16;
+
+/// The networks of all hosts.
+#[derive(Debug)]
+pub(crate) struct Networks {
+    us: PeerName,
+    default_bridge: String,
+    numbers: Numbers,
+    local: BTreeMap<NetworkKey, Local>,
+    has_changed: bool,
+}
+
+/// A network that this host uses.
+#[derive(Debug, Default)]
+struct Local {
+    saved: NetworkState,
+    links: LinkState,
+}
+
+#[derive(Debug, Default)]
+enum LinkState {
+    /// They could not be made; the next user tries again.
+    #[default]
+    Down,
+    /// These users wait for them.
+    Requested(Vec<(Ticket, String, UserState)>),
+    Up,
+}
+
+impl Networks {
+    /// Restores the networks of the last run, which count as up until the kernel says otherwise.
+    pub(crate) fn new(
+        state: &Sections,
+        default_bridge: String,
+        mesh: &mut Mesh,
+        now: Instant,
+    ) -> Self {
+        let (us, mut numbers, mut local) = (mesh.name(), Numbers::default(), BTreeMap::new());
+        for (key, saved) in &state.networks {
+            let Ok(key) = key.parse::<NetworkKey>() else {
+                continue;
+            };
+            let mut links = LinkState::Down;
+            if saved.links.is_some() && numbers.add(us, &key).is_ok() {
+                links = LinkState::Up;
+                mesh.publish(Entry::Network(key.clone()), now);
+            }
+            local.insert(
+                key,
+                Local {
+                    saved: saved.clone(),
+                    links,
+                },
+            );
+        }
+        Self {
+            us,
+            default_bridge,
+            numbers,
+            local,
+            has_changed: true,
+        }
+    }
+
+    pub(crate) fn save(&self, state: &mut Sections) {
+        let used = self
+            .local
+            .iter()
+            .filter(|(_, local)| !local.saved.users.is_empty());
+        state.networks = used
+            .map(|(key, local)| (key.to_string(), local.saved.clone()))
+            .collect();
+    }
+
+    /// Who has which network, and under which number.
+    pub(crate) fn numbers(&self) -> &Numbers {
+        &self.numbers
+    }
+
+    /// Whether a network has come, gone or got another number since the last call.
+    pub(crate) fn take_change(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
+    /// Adds a local user to a network; returns whether its links are up. If not, [`Self::handle_links`] returns the ticket.
+    pub(crate) fn join(
+        &mut self,
+        key: &NetworkKey,
+        user: String,
+        how: UserState,
+        ticket: Ticket,
+    ) -> Result<bool, Failure> {
+        let is_up = self.bridge(key).is_some();
+        if !is_up {
+            self.numbers
+                .add(self.us, key)
+                .map_err(Failure::unavailable)?;
+            self.has_changed = true;
+        }
+        let local = self.local.entry(key.clone()).or_default();
+        match &mut local.links {
+            _ if is_up => drop(local.saved.users.insert(user, how)),
+            LinkState::Requested(waiting) => waiting.push((ticket, user, how)),
+            LinkState::Down | LinkState::Up => {
+                local.links = LinkState::Requested(vec![(ticket, user, how)])
+            }
+        }
+        Ok(is_up)
+    }
+
+    /// The links of a network are up, or cannot be made; returns the commands that waited for them.
+    pub(crate) fn handle_links(
+        &mut self,
+        key: &NetworkKey,
+        links: Option<LinkNames>,
+        mesh: &mut Mesh,
+        now: Instant,
+    ) -> Vec<Ticket> {
+        let Some(local) = self
+            .local
+            .get_mut(key)
+            .filter(|local| !matches!(local.links, LinkState::Down))
+        else {
+            return Vec::new();
+        };
+        let waiting = match std::mem::take(&mut local.links) {
+            LinkState::Requested(waiting) => waiting,
+            LinkState::Down | LinkState::Up => Vec::new(),
+        };
+        let tickets = waiting.iter().map(|(ticket, ..)| *ticket).collect();
+        self.has_changed = true;
+        let Some(LinkNames { bridge, tap }) = links else {
+            self.take_down(key, mesh, now);
+            return tickets;
+        };
+        if !waiting.is_empty() {
+            info!(network = %key, "this host has joined a network");
+        }
+        local.links = LinkState::Up;
+        local.saved.links = Some(Links { bridge, tap });
+        local
+            .saved
+            .users
+            .extend(waiting.into_iter().map(|(_, user, how)| (user, how)));
+        mesh.publish(Entry::Network(key.clone()), now);
+        tickets
+    }
+
+    /// Removes a local user from a network; returns whether that was the last one, so that the network is gone.
+    pub(crate) fn leave(
+        &mut self,
+        key: &NetworkKey,
+        user: &str,
+        mesh: &mut Mesh,
+        now: Instant,
+    ) -> bool {
+        let Some(local) = self.local.get_mut(key) else {
+            return false;
+        };
+        let was_last = local.saved.users.remove(user).is_some() && local.saved.users.is_empty();
+        let is_gone = was_last
+            && *key != NetworkKey::Default
+            && !matches!(local.links, LinkState::Requested(_));
+        if is_gone {
+            info!(network = %key, "this host has left a network that no container here uses any more");
+            self.take_down(key, mesh, now);
+        }
+        is_gone
+    }
+
+    fn take_down(&mut self, key: &NetworkKey, mesh: &mut Mesh, now: Instant) {
+        self.local
+            .retain(|other, local| other != key || !local.saved.users.is_empty());
+        self.numbers.remove(self.us, key);
+        self.has_changed = true;
+        mesh.withdraw(&Topic::Network(key.clone()), now);
+    }
+
+    /// Another peer has joined a network.
+    pub(crate) fn add_peer(&mut self, peer: PeerName, key: &NetworkKey) {
+        match self.numbers.add(peer, key) {
+            Ok(has_changed) => self.has_changed |= has_changed,
+            Err(error) => warn!(%peer, network = %key, %error, "a network of a peer is ignored"),
+        }
+    }
+
+    /// Another peer has left a network.
+    pub(crate) fn remove_peer(&mut self, peer: PeerName, key: &NetworkKey) {
+        self.has_changed |= self.numbers.remove(peer, key);
+    }
+
+    /// A peer is gone.
+    pub(crate) fn forget(&mut self, peer: PeerName) {
+        self.has_changed |= self.numbers.remove_peer(peer);
+    }
+
+    /// The bridge of a network, if this host has it.
+    pub(crate) fn bridge(&self, key: &NetworkKey) -> Option<&str> {
+        if *key == NetworkKey::Default {
+            return Some(&self.default_bridge);
+        }
+        let local = self
+            .local
+            .get(key)
+            .filter(|local| matches!(local.links, LinkState::Up))?;
+        Some(&local.saved.links.as_ref()?.bridge)
+    }
+
+    /// The networks that this host has, each with its number and bridge; the default one first.
+    pub(crate) fn up(&self) -> impl Iterator<Item = (&NetworkKey, Network, &str)> {
+        let others = self.local.keys().filter(|key| **key != NetworkKey::Default);
+        let keys = std::iter::once(&NetworkKey::Default).chain(others);
+        keys.filter_map(|key| Some((key, self.numbers.number(key)?, self.bridge(key)?)))
+    }
+
+    /// The network of this host that has a number.
+    pub(crate) fn key(&self, number: Network) -> Option<&NetworkKey> {
+        self.up()
+            .find(|(_, other, _)| *other == number)
+            .map(|(key, ..)| key)
+    }
+
+    /// The networks whose links should exist, each with the names that these may have.
+    pub(crate) fn desired(&self) -> BTreeMap<NetworkKey, Vec<LinkNames>> {
+        let names = |(key, local): (&NetworkKey, &Local)| {
+            let candidates = match &local.saved.links {
+                Some(links) => vec![links.clone()],
+                None => choices(key)
+                    .take(MAX_TRIES)
+                    .map(|number| link_names(&self.default_bridge, number))
+                    .collect(),
+            };
+            (
+                key.clone(),
+                candidates
+                    .into_iter()
+                    .map(|Links { bridge, tap }| LinkNames { bridge, tap })
+                    .collect(),
+            )
+        };
+        self.local
+            .iter()
+            .filter(|(_, local)| !matches!(local.links, LinkState::Down))
+            .map(names)
+            .collect()
+    }
+
+    /// All local users, each with its network and what it asked for.
+    pub(crate) fn users(&self) -> impl Iterator<Item = (&NetworkKey, &String, UserState)> {
+        self.local.iter().flat_map(|(key, local)| {
+            local
+                .saved
+                .users
+                .iter()
+                .map(move |(user, how)| (key, user, *how))
+        })
+    }
+
+    /// All networks that this host or another has.
+    pub(crate) fn report(&self) -> Vec<report::Network> {
+        let network = |key: &NetworkKey| report::Network {
+            key: key.clone(),
+            number: self.numbers.number(key).unwrap_or_default().into(),
+            bridge: self.bridge(key).map(str::to_owned),
+            users: self
+                .local
+                .get(key)
+                .into_iter()
+                .flat_map(|local| local.saved.users.keys().cloned())
+                .collect(),
+            peers: self.numbers.users(key).collect(),
+        };
+        std::iter::once(&NetworkKey::Default)
+            .chain(self.numbers.keys())
+            .map(network)
+            .collect()
+    }
+}
+
+fn link_names(default_bridge: &str, number: Network) -> Links {
+    let prefix = (0..=MAX_PREFIX)
+        .rev()
+        .find_map(|end| default_bridge.get(..end))
+        .unwrap_or_default();
+    let [a, b, c] = number.to_bytes();
+    Links::of_bridge(format!("{prefix}-{a:02x}{b:02x}{c:02x}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_names_fit_whatever_the_bridge_is_called() {
+        for (bridge, made) in [
+            ("weft", "weft-3fa2c1"),
+            ("a-long-bridge", "a-long--3fa2c1"),
+            ("größer", "größe-3fa2c1"),
+        ] {
+            let links = link_names(bridge, Network::from_bytes([0x3f, 0xa2, 0xc1]));
+            assert_eq!((&*links.bridge, links.tap), (made, format!("{made}t")));
+            assert!(links.bridge.len() < 15);
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! The file with the last known addresses of neighbours.
+
+use std::io;
+use std::path::Path;
+
+use tracing::warn;
+use weft_peer::state::Neighbours;
+
+use super::private_file;
+
+/// `weft reset` deletes both.
+const FILE: &str = "neighbours.json";
+const FRESH: &str = ".state-neighbours";
+
+/// Loads the last run's neighbours; none if the file is missing or damaged, since it is only a hint.
+pub(crate) fn load(dir: &Path) -> Neighbours {
+    let read = private_file::load(dir, FILE);
+    let read = read.inspect_err(
+        |error| warn!(%error, "{FILE} cannot be read: this host knows no earlier neighbours"),
+    );
+    read.ok().flatten().unwrap_or_default()
+}
+
+pub(crate) fn save(dir: &Path, neighbours: &Neighbours) -> io::Result<()> {
+    private_file::save(dir, FRESH, FILE, neighbours)
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_wire::PeerName;
+
+    use super::*;
+
+    #[test]
+    fn neighbours_are_known_to_the_next_run_and_a_damaged_file_harms_nobody() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(load(dir.path()), Neighbours::new());
+        let known = Neighbours::from([(
+            PeerName::from_bytes([2; 6]),
+            "[fd00::1]:6783".parse().unwrap(),
+        )]);
+        save(dir.path(), &known).unwrap();
+        assert_eq!(load(dir.path()), known);
+        std::fs::write(dir.path().join(FILE), "{\"a\":").unwrap();
+        assert_eq!(load(dir.path()), Neighbours::new());
+    }
+}
