@@ -21,7 +21,7 @@ use tracing::debug;
 use weft_linux::host_lookup::look_up;
 use weft_router::ConnId;
 
-use crate::event::Input;
+use crate::daemon::Event;
 
 /// How long a host name and then a TCP connection may take before the dial counts as failed.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ const READ_BUFFER: usize = 16 * 1024;
 
 /// All open streams of this router.
 pub(crate) struct Streams {
-    inputs: mpsc::Sender<Input>,
+    inputs: mpsc::Sender<Event>,
     own: OwnAddress,
     open: BTreeMap<ConnId, Stream>,
     dialling: BTreeMap<ConnId, JoinHandle<()>>,
@@ -67,7 +67,7 @@ pub(crate) struct QueueFull;
 
 impl Streams {
     /// For a router that listens at this port, and at one address only where `--host` named one.
-    pub(crate) fn new(inputs: mpsc::Sender<Input>, host: Option<IpAddr>, port: u16) -> Self {
+    pub(crate) fn new(inputs: mpsc::Sender<Event>, host: Option<IpAddr>, port: u16) -> Self {
         let host = host.filter(|host| !host.is_unspecified());
         Self {
             inputs,
@@ -77,7 +77,7 @@ impl Streams {
         }
     }
 
-    /// Resolves `host` afresh and connects to it; the outcome arrives as [`Input::Dialed`]. Others reach this host at the
+    /// Resolves `host` afresh and connects to it; the outcome arrives as [`Event::Dialed`]. Others reach this host at the
     /// addresses that are `advertised`.
     pub(crate) fn dial(
         &mut self,
@@ -98,12 +98,12 @@ impl Streams {
                         DIAL_TIMEOUT.as_secs()
                     ))
                 });
-            let _ = inputs.send(Input::Dialed { conn, outcome }).await;
+            let _ = inputs.send(Event::Dialed { conn, outcome }).await;
         });
         self.dialling.insert(conn, task);
     }
 
-    /// Takes over a connected stream: its bytes arrive as [`Input::Bytes`], its end as [`Input::Closed`].
+    /// Takes over a connected stream: its bytes arrive as [`Event::Bytes`], its end as [`Event::Closed`].
     pub(crate) fn open(&mut self, conn: ConnId, stream: TcpStream) {
         let _ = stream.set_nodelay(true);
         // Without it a writing task would wait for ever on a neighbour that went away silently.
@@ -220,13 +220,13 @@ pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Hands every accepted stream to the node.
-pub(crate) async fn accept_all(listener: TcpListener, inputs: mpsc::Sender<Input>) {
+pub(crate) async fn accept_all(listener: TcpListener, inputs: mpsc::Sender<Event>) {
     loop {
         match listener.accept().await {
             Ok((stream, remote)) => {
                 let remote = weft_linux::udp::canonical(remote);
                 if inputs
-                    .send(Input::Accepted { stream, remote })
+                    .send(Event::Accepted { stream, remote })
                     .await
                     .is_err()
                 {
@@ -299,21 +299,21 @@ async fn connect_one(address: SocketAddr, source: Option<IpAddr>) -> io::Result<
     socket.connect(address).await
 }
 
-async fn read_all(conn: ConnId, mut stream: OwnedReadHalf, inputs: mpsc::Sender<Input>) {
+async fn read_all(conn: ConnId, mut stream: OwnedReadHalf, inputs: mpsc::Sender<Event>) {
     let mut buffer = vec![0; READ_BUFFER];
     let why = loop {
         match stream.read(&mut buffer).await {
             Ok(0) => break "the other side closed the connection".to_owned(),
             Ok(n) => {
                 let bytes = buffer.get(..n).unwrap_or_default().to_vec();
-                if inputs.send(Input::Bytes { conn, bytes }).await.is_err() {
+                if inputs.send(Event::Bytes { conn, bytes }).await.is_err() {
                     return;
                 }
             }
             Err(e) => break e.to_string(),
         }
     };
-    let _ = inputs.send(Input::Closed { conn, why }).await;
+    let _ = inputs.send(Event::Closed { conn, why }).await;
 }
 
 async fn write_all(

@@ -9,10 +9,11 @@
 //!  mac/<network>/<mac>              registered=0|1 addresses=a,b
 //!  net/<network>                    (empty: the key says it all)
 //!  password/<id>                    since=.. key=<hex>, without a key once it is removed
-//!  policy/<namespace/name>          since=.. manifest=<json>, without a manifest once it is removed
+//!  policy/<namespace/name>          since=.. manifest=<json> after=a,b, without a manifest once it is removed
 //!  gateway/<name>                   the same
 //!  service/<name>                   the same
 //!  container/<id>                   labels=a%3d1,b%3d2 addresses=a,b
+//!  labels                           keys=a,b
 //!  carrier/<gateway>                ready=0|1 carries=0|1 since=.. trouble=.., the last if it cannot carry it
 //! ```
 //!
@@ -30,7 +31,7 @@ use weft_wire::{MacAddr, Network, NetworkKey, PeerName};
 use crate::text::{Fields, escape, is_hex, unescape};
 use crate::value::{
     Binding, CarrierEntry, ContainerEntry, Link, ParseEntryError, PasswordEntry, PeerInfo,
-    Revision, parse_digest,
+    Revision, WantedLabels, parse_digest,
 };
 
 /// The longest key, in bytes.
@@ -68,10 +69,12 @@ pub enum Entry {
     Container(String, ContainerEntry),
     /// A gateway that it may carry, by name.
     Carrier(String, CarrierEntry),
+    /// The labels that all peers are to publish for their containers, though no object selects by them.
+    WantedLabels(WantedLabels),
 }
 
 weft_wire::labelled! {
-    /// The kinds of objects shared by the cluster: see [`crate::SharedSet`].
+    /// The kinds of objects shared by the cluster.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Kind {
         /// Who may talk to whom.
@@ -113,6 +116,8 @@ pub enum Topic {
     Container(String),
     /// A gateway.
     Carrier(String),
+    /// The labels that it asks for.
+    WantedLabels,
 }
 
 /// An entry others could not read, so that it is not published.
@@ -154,6 +159,7 @@ impl Entry {
             Self::Shared(kind, id, _) => Topic::Shared(*kind, id.clone()),
             Self::Container(id, _) => Topic::Container(id.clone()),
             Self::Carrier(gateway, _) => Topic::Carrier(gateway.clone()),
+            Self::WantedLabels(_) => Topic::WantedLabels,
         }
     }
 
@@ -208,6 +214,7 @@ impl Entry {
             Topic::Shared(kind, id) => Self::Shared(kind, id, Revision::parse(&fields)?),
             Topic::Container(id) => Self::Container(id, ContainerEntry::parse(&fields)?),
             Topic::Carrier(gateway) => Self::Carrier(gateway, CarrierEntry::parse(&fields)?),
+            Topic::WantedLabels => Self::WantedLabels(WantedLabels::parse(&fields)?),
         };
         Ok(Some(entry))
     }
@@ -223,6 +230,7 @@ impl Entry {
             Self::Shared(_, _, revision) => revision.to_string(),
             Self::Container(_, container) => container.to_string(),
             Self::Carrier(_, carrier) => carrier.to_string(),
+            Self::WantedLabels(wanted) => wanted.to_string(),
         }
     }
 }
@@ -247,6 +255,7 @@ impl Topic {
             Self::Shared(kind, id) => format!("{}/{}", kind.label(), escape(id)),
             Self::Container(id) => format!("container/{}", escape(id)),
             Self::Carrier(gateway) => format!("carrier/{}", escape(gateway)),
+            Self::WantedLabels => "labels".to_owned(),
         }
     }
 
@@ -261,6 +270,7 @@ impl Topic {
             "net" => Self::parse_network(rest),
             "password" => Self::parse_password(rest),
             "container" => unescape(rest).map(Self::Container),
+            "labels" => Some(Self::WantedLabels),
             "carrier" => unescape(rest).map(Self::Carrier),
             other => match Kind::ALL.into_iter().find(|kind| kind.label() == other) {
                 Some(kind) => unescape(rest).map(|id| Self::Shared(kind, id)),

@@ -28,7 +28,6 @@ mod key;
 mod links;
 mod message;
 mod run;
-mod shared;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -43,10 +42,9 @@ pub use counters::Counters;
 pub use engine::{DEBOUNCE, Event, Gossip, TICK};
 pub use key::{EncodeEntryError, Entry, Kind, MAX_KEY, MAX_VALUE, Topic};
 pub use links::Links;
-pub use shared::{ApplyError, Object, SharedSet};
 pub use value::{
     Binding, CarrierEntry, ContainerEntry, DefaultRange, Link, ParseEntryError, PasswordEntry,
-    PeerInfo, Revision, SecretKey,
+    PeerInfo, Revision, SecretKey, WantedLabels,
 };
 pub use view::UNREACHABLE_TIMEOUT;
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tracing::warn;
 
-use super::view::{NamespaceInfo, PolicyInfo, View};
+use super::view::{NamespaceInfo, View, read_policy};
 use crate::state::private_file;
 
 /// `weft reset` deletes both.
@@ -80,7 +80,7 @@ impl From<SavedView> for View {
             let part = |at| Some(kept.manifest.pointer(at)?.as_str()?.to_owned());
             let name = (part("/metadata/namespace")?, part("/metadata/name")?);
             let spec = kept.manifest.get_mut("spec").map(Value::take);
-            let info = PolicyInfo::new(name.clone(), spec.unwrap_or_default(), kept.since)?;
+            let info = read_policy(name.clone(), spec.unwrap_or_default(), kept.since)?;
             Some((name, info))
         });
         Self {

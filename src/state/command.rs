@@ -15,7 +15,7 @@ use weft_linux::files::remove_if_present;
 use super::editable_text::{self, LeaveOut, Nicknames};
 use super::store::{look, parse};
 use super::{State, StateError, Store, check, editor};
-use crate::run::unix_seconds;
+use crate::clock::now;
 
 /// How long a router may take to say what peers are called.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -99,7 +99,7 @@ fn edit(dir: &Path, socket: &Path, output: &mut Output) -> anyhow::Result<()> {
         output.note("nothing was changed");
         return Ok(());
     };
-    let kept = store.keep_copy(unix_seconds())?;
+    let kept = store.keep_copy(now().unix_seconds())?;
     store.save(&state)?;
     let is_overruled = |before: &State| {
         before.policies != state.policies
@@ -184,7 +184,11 @@ fn nicknames(state: &State, socket: &Path) -> Nicknames {
 }
 
 fn nicknames_kept(state: &State) -> Nicknames {
-    let mut nicknames = state.nodes_of_peers();
+    let nodes = state
+        .kubernetes_nodes
+        .iter()
+        .filter_map(|(peer, node)| Some((peer.parse().ok()?, node.clone())));
+    let mut nicknames: Nicknames = nodes.collect();
     for saved in state.pools.values().filter_map(|pool| pool.saved().ok()) {
         nicknames.insert(saved.us, "this host".to_owned());
     }

@@ -7,7 +7,7 @@ use weft_desired::gateway::{Carried, Gateway};
 use weft_desired::policy::script::Host;
 use weft_desired::policy::{Container, Labels, Namespaces, Parts, Policy, compile};
 use weft_desired::service::{Balanced, Service};
-use weft_gossip::Object;
+use weft_peer::Object;
 
 /// A manifest of any kind: it is passed on unchanged, and nothing in it breaks out of its place in an nftables script.
 pub(super) fn run(data: &[u8]) {
@@ -48,9 +48,9 @@ pub(super) fn run(data: &[u8]) {
 }
 
 fn parse<T: Object>(text: &str) -> Option<T> {
-    let object = T::parse(text)?;
-    let again = T::parse(&object.manifest()).expect("a manifest of our own");
-    assert_eq!(again.manifest(), object.manifest());
+    let object = T::decode(text)?;
+    let again = T::decode(&object.encode()).expect("a manifest of our own");
+    assert_eq!(again.encode(), object.encode());
     Some(object)
 }
 
@@ -78,7 +78,7 @@ pub(super) fn corpus() -> Vec<Vec<u8>> {
         "labels":{"role":"db"},"addresses":["10.32.0.9/12","fd57::9/64"]}"#;
     let gateway = r#"{"name":"g","to":["0.0.0.0/0"],"hosts":["h1"],"address":"192.0.2.7","interface":"eth0",
         "for":{"role":"db"},"inner":"10.32.0.8/12"}"#;
-    assert!(Policy::parse(policy).is_some() && Service::parse(service).is_some());
-    assert!(Gateway::parse(gateway).is_some());
+    assert!(Policy::decode(policy).is_some() && Service::decode(service).is_some());
+    assert!(Gateway::decode(gateway).is_some());
     [policy, service, gateway].map(Vec::from).to_vec()
 }

@@ -29,6 +29,25 @@ pub use parts::{
 };
 pub use report::{Applied, GatewayStatus, OtherLink, Ports, Report, Subject, Trouble};
 
+/// The longest manifest of a policy, service or gateway in bytes, so that it fits one gossip message.
+const MAX_MANIFEST: usize = 5 * 1024;
+
+/// A manifest of this many bytes cannot be published.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("it has {0} bytes as JSON, more than {MAX_MANIFEST}: split it into several")]
+pub struct TooLong(usize);
+
+/// Refuses a manifest that cannot be published.
+///
+/// # Errors
+/// [`TooLong`].
+pub fn check_length(manifest: &str) -> Result<(), TooLong> {
+    if manifest.len() > MAX_MANIFEST {
+        return Err(TooLong(manifest.len()));
+    }
+    Ok(())
+}
+
 /// What this host's kernel should hold. Each field is one [`Part`], and is kept on its own.
 #[derive(Debug, Clone, Default)]
 pub struct Desired {

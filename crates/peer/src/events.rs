@@ -1,115 +1,562 @@
-//! Dispatches router and allocator events to the other state machines.
+//! Routes what happens, on the host and in the mesh, to the parts that it concerns.
 
-use std::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::net::SocketAddr;
 
-use weft_dns::Filter;
-use weft_gossip::{Entry, Topic};
-use weft_ipam::{Cidr, Digest, Event as IpamEvent};
-use weft_router::Event as RouterEvent;
-use weft_wire::PeerName;
+use tracing::{debug, error, info, warn};
+use weft_api::{Cidr, ContainerId};
+use weft_desired::{Part, Report};
+use weft_gossip::{Entry, Kind};
+use weft_ipam::{Answer as Allocation, Event as IpamEvent, RequestError, RequestId};
+use weft_router::dialling::address_preference::subnet_of;
+use weft_router::frames::macs::local::Port;
+use weft_router::{ConnId, Event as RouterEvent, FastDatapathEvent};
 use weft_wire::control::RefusalReason;
+use weft_wire::{Nickname, PeerName};
 
-use crate::{Effect, Peer, REVOCATION, Trouble};
-
-/// The first byte of host-to-host messages. Allocator messages begin with their version, which is much lower.
-pub const HOST_MESSAGE: u8 = b'?';
+use crate::host_message::{self, QUESTION, REVOCATION, STANDING};
+use crate::mesh::{Event, Key, Trouble};
+use crate::objects::{Committed, password};
+use crate::outbox::{Enforce, Save};
+use crate::revocation::Membership;
+use crate::{
+    AddressMessage, Answer, Effect, Ended, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now,
+    Peer, REVIEW_INTERVAL, Rule, Setting, Ticket, convert, neighbours, survey, time,
+};
 
 impl Peer {
-    pub(crate) fn on_router(&mut self, event: RouterEvent, now: Instant) {
-        match &event {
-            RouterEvent::Gossip { from, .. } if self.router.is_muted(*from) => return,
-            RouterEvent::Message { body, .. } if body.starts_with(&[HOST_MESSAGE, REVOCATION]) => {
-                self.flush_gossip(now);
+    /// Somebody has connected to the control port; returns the connection's id, unless it is to be closed at once.
+    pub fn accept(&mut self, remote: SocketAddr, now: Now) -> Option<ConnId> {
+        self.mesh.router.handle_accepted(remote, now.instant)
+    }
+
+    /// Handles something that has happened on the host.
+    pub fn handle(&mut self, input: Input, now: Now) {
+        self.set_uptime(now);
+        let (router, at) = (&mut self.mesh.router, now.instant);
+        match input {
+            Input::Timeout => self.on_timeout(now),
+            Input::Dialed(conn, Ok(remote)) => router.handle_dialed(conn, remote, at),
+            Input::Dialed(conn, Err(why)) => router.handle_dial_failed(conn, why, at),
+            Input::Bytes(conn, bytes) => router.handle_bytes(conn, &bytes, at),
+            Input::Closed(conn, why) => router.handle_closed(conn, why, at),
+            Input::Heartbeat(conn, from, heartbeat) => {
+                router.handle_heartbeat(conn, from, heartbeat, at)
             }
-            RouterEvent::Gossip { from, bytes } => {
-                return self.gossip.handle_message(*from, bytes, now);
+            Input::Probed(conn, answer) => router.handle_probed(conn, answer, at),
+            Input::TooLong(conn, size) => router.handle_too_long(conn, size, at),
+            Input::RekeyDue(conn) => router.handle_rekey_due(conn, at),
+            Input::Traffic(conn, was_answered) => router.handle_traffic(conn, was_answered, at),
+            Input::Demand(peer) => router.handle_demand(peer, at),
+            Input::Entropy(bytes) => router.stir(bytes),
+            Input::Send(AddressMessage { to, bytes }) => {
+                if let Err(error) = router.send(to, bytes, at) {
+                    debug!(peer = %to, %error, "address message not sent");
+                }
             }
-            RouterEvent::Message { from, body } if body.first() != Some(&HOST_MESSAGE) => {
-                return self.on_address_message(*from, body, now);
+            Input::Sighting(key, location) => self.mesh.handle_sighting(key, location, at),
+            Input::Saved(result) => {
+                self.outbox.disk.handle_saved(result, now);
+                let committed = self
+                    .objects
+                    .handle_saved(&self.outbox.disk.ensure_writable());
+                self.on_committed(committed, now);
             }
-            RouterEvent::LinksChanged => return self.publish_links(now),
-            RouterEvent::RoutesChanged => {
-                self.is_forwarding_old = true;
-                let reachable = self.reachable();
-                return self.ipam.set_reachable(reachable, now);
+            Input::Kernel(report) => self.on_kernel(report, now),
+            Input::Ended(ended) => self.on_ended(ended, now),
+            Input::Cluster(view) => {
+                let has_changed =
+                    self.cluster
+                        .set_view(*view, &self.config.mesh.targets, &mut self.mesh, at);
+                self.derived.stale.selectors |= has_changed;
             }
-            RouterEvent::Connected { peer, hello, .. } => {
-                self.router.unmute(*peer);
-                self.links.set_port(*peer, hello.port);
-                self.raise_barrier(*peer);
-                self.gossip.handle_connected(*peer);
-                self.set_neighbours(now);
-                self.ipam.handle_connected(*peer, now);
-                self.count_targets(now);
+            Input::Setting(setting, new) => self.on_setting(setting, *new, now),
+            Input::HostName(name) => self.on_host_name(name, now),
+            Input::Warning(warning) => self.warnings.add(warning),
+            Input::Cancel(ticket) => {
+                self.outbox.cancel(ticket);
+                if self.allocations.remove(&ticket).is_some() {
+                    self.mesh.ipam.cancel(RequestId(ticket.0));
+                }
             }
-            RouterEvent::Disconnected { peer, .. } => {
-                self.router.unmute(*peer);
-                self.drop_barrier(*peer);
-                self.set_neighbours(now);
-                self.ipam.handle_disconnected(*peer, now);
-                self.is_forwarding_old = true;
-            }
-            RouterEvent::Established { .. } => self.is_forwarding_old = true,
-            RouterEvent::Remote { .. } => self.publish_links(now),
-            RouterEvent::TargetsChanged
-            | RouterEvent::Refused {
-                reason: RefusalReason::OwnAddress,
-                ..
-            } => self.count_targets(now),
-            RouterEvent::Dial { .. }
-            | RouterEvent::Transmit { .. }
-            | RouterEvent::Close { .. }
-            | RouterEvent::InstallSend { .. }
-            | RouterEvent::InstallReceive { .. }
-            | RouterEvent::RetireReceive { .. }
-            | RouterEvent::SendHeartbeat { .. }
-            | RouterEvent::PunchHole { .. }
-            | RouterEvent::SendProbe { .. }
-            | RouterEvent::Limit { .. }
-            | RouterEvent::Uninstall { .. }
-            | RouterEvent::Message { .. }
-            | RouterEvent::FastDatapath { .. }
-            | RouterEvent::Refused { .. } => {}
         }
-        self.effects.push_back(Effect::Router(event));
     }
 
-    pub(crate) fn on_ipam(&mut self, event: IpamEvent, now: Instant) {
-        match &event {
-            IpamEvent::Announce { pool, digest } => return self.announce_ring(*pool, *digest, now),
-            IpamEvent::Synced { peer } => return self.on_equal_rings(*peer, now),
-            // This may have resolved a conflict.
-            IpamEvent::Persist(_) => self.is_forwarding_old = true,
-            IpamEvent::Forget(pool) => self.gossip.withdraw(&Topic::Ring(pool.to_string()), now),
-            // The container is cut off: the data plane drops its traffic, and its names are removed.
-            IpamEvent::Conflict { container, .. } => {
-                self.is_forwarding_old = true;
-                let filter = Filter {
-                    container: Some(container.to_string()),
-                    ..Filter::default()
-                };
-                self.remove_names(&filter, now);
-            }
-            IpamEvent::Send { .. } | IpamEvent::Answer { .. } | IpamEvent::Joined(_) => {}
+    fn on_timeout(&mut self, now: Now) {
+        let at = now.instant;
+        self.mesh.handle_timeout(at);
+        let failed = self.objects.handle_timeout(now);
+        if !failed.is_empty() {
+            self.on_committed(failed, now);
         }
-        self.effects.push_back(Effect::Ipam(Box::new(event)));
+        self.derived.stale.selectors |= self.containers.wanted.expire(&mut self.mesh, at);
+        if self.needs_reviews() && self.upkeep.next_review <= at {
+            self.upkeep.next_review = at + REVIEW_INTERVAL;
+            self.derived.stale.gateways = true;
+            self.derived.stale.clients |= self.containers.have_clients_timers();
+            // The data plane does not see what the kernel forwards, so assume that these peers are in use.
+            for peer in self.datapaths.by_kernel() {
+                self.mesh.router.handle_demand(peer, at);
+            }
+        }
+        if self.upkeep.next_maintenance <= at {
+            self.upkeep.next_maintenance = at + MAINTENANCE_INTERVAL;
+            self.maintain(now);
+        }
     }
 
-    pub(crate) fn announce_ring(&mut self, pool: Cidr, digest: Digest, now: Instant) {
-        self.tell(&Entry::Ring(pool.to_string(), digest.to_string()), now);
+    pub(crate) fn needs_reviews(&self) -> bool {
+        !self.derived.selectors.gateways.is_empty()
+            || self.containers.have_clients_timers()
+            || self.datapaths.by_kernel().next().is_some()
     }
 
-    pub(crate) fn set_neighbours(&mut self, now: Instant) {
-        let connected = self.router.connected().into_iter().collect();
-        self.gossip.set_neighbours(&connected, now);
+    /// Cleans up: old MACs, leftovers of containers and objects, and peers that have gone silent.
+    fn maintain(&mut self, now: Now) {
+        let (mesh, at) = (&mut self.mesh, now.instant);
+        self.containers.expire(mesh, at);
+        self.cluster.review(mesh, at);
+        self.objects.withdraw_evicted(mesh, at);
+        self.upkeep
+            .reservations
+            .review(&self.objects, &mut mesh.ipam, &mut self.outbox, at);
+        if neighbours::review(&mut self.upkeep.neighbours, mesh, at) {
+            self.effects
+                .push_back(Effect::SaveNeighbours(self.upkeep.neighbours.clone()));
+        }
+        self.warnings.review_macs(mesh);
+        mesh.set_latest(time::latest_run(now.unix_seconds()));
+        mesh.maintain(at);
+        self.derived.stale.state = true;
+
+        // The exit of a container that was attached by process or namespace is never reported.
+        let bound: BTreeSet<&str> = self
+            .containers
+            .interfaces
+            .iter()
+            .map(|one| one.container.as_str())
+            .collect();
+        let holders = mesh.ipam.holders().map(|(id, ..)| id.as_str());
+        let named = mesh.names().own().map(|record| record.container.as_str());
+        let unbound: BTreeSet<&str> = holders
+            .chain(named)
+            .filter(|id| !bound.contains(id))
+            .collect();
+        self.effects.push_back(Effect::FindEnded(
+            unbound
+                .into_iter()
+                .filter_map(|id| ContainerId::new(id).ok())
+                .collect(),
+        ));
     }
 
-    fn on_address_message(&mut self, from: PeerName, body: &[u8], now: Instant) {
-        if self.router.is_muted(from) {
+    /// A process is found ended twice before its resources are freed, as it may be being attached from somewhere we cannot
+    /// see it. A namespace that is recreated at the same path is the same container, so it keeps its addresses.
+    fn on_ended(&mut self, ended: BTreeMap<ContainerId, Ended>, now: Now) {
+        let suspects = std::mem::take(&mut self.upkeep.ended);
+        for (container, how) in ended {
+            match how {
+                Ended::ForNow => self.suspend(container.as_str(), &[], now),
+                Ended::ForGood if suspects.contains(&container) => {
+                    info!(%container, "the process has ended: its addresses and names are freed");
+                    self.mesh.remove_names_of(container.as_str(), now.instant);
+                    self.release(&container, now);
+                }
+                Ended::ForGood => drop(self.upkeep.ended.insert(container)),
+            }
+        }
+    }
+
+    fn on_committed(&mut self, committed: Vec<Committed>, now: Now) {
+        self.derived.stale.state = true;
+        if self.config.mesh.password {
+            password::publish(&self.objects.passwords, &mut self.mesh, now.instant);
+        }
+        for (ticket, result) in committed {
+            match result {
+                Ok(Some(Kind::Policy)) => {
+                    self.outbox
+                        .hold(ticket, Answer::Done, Save::No, Enforce::SharedPolicies)
+                }
+                Ok(_) => self
+                    .outbox
+                    .hold(ticket, Answer::Done, Save::No, Enforce::No),
+                Err(failure) => self.effects.push_back(Effect::Reply(ticket, Err(failure))),
+            }
+        }
+    }
+
+    fn on_kernel(&mut self, report: Report, now: Now) {
+        let (stale, at) = (&mut self.derived.stale, now.instant);
+        match report {
+            Report::Applied(applied) => {
+                stale.gateways |= applied.part == Part::GatewayRules;
+                stale.fast_datapath |= applied.part == Part::FastDatapath;
+                self.kernel.handle_applied(applied);
+            }
+            Report::Network(key, links) => {
+                let tickets =
+                    self.networks
+                        .handle_links(&key, links.clone().ok(), &mut self.mesh, at);
+                match links {
+                    Ok(_) => tickets.into_iter().for_each(|ticket| {
+                        self.outbox
+                            .hold(ticket, Answer::Done, Save::Required, Enforce::No)
+                    }),
+                    Err(why) if tickets.is_empty() => self.warnings.add(why),
+                    Err(why) => {
+                        let refuse =
+                            |ticket| Effect::Reply(ticket, Err(Failure::unavailable(&why)));
+                        self.effects.extend(tickets.into_iter().map(refuse));
+                    }
+                }
+            }
+            Report::Addresses(addresses) => self.set_addresses(addresses),
+            Report::Ports(ports) => {
+                stale.forwarding |=
+                    self.containers
+                        .interfaces
+                        .handle_ports(ports, &mut self.mesh, at)
+            }
+            Report::OtherLinks(links) => self.containers.set_other_links(links),
+            Report::Gateways(status) => {
+                self.gateways.set_status(status);
+                stale.gateways = true;
+            }
+            Report::Learned(network, mac, port) => {
+                if let Some(number) = self.networks.numbers().number(&network) {
+                    self.mesh.handle_port((number, mac), port.map(Port), at);
+                }
+            }
+            Report::VxlanProbe(frame) => self.mesh.router.handle_vxlan_probe(&frame, at),
+        }
+    }
+
+    pub(crate) fn set_addresses(&mut self, addresses: Vec<Cidr>) {
+        self.mesh.set_subnets(
+            addresses
+                .iter()
+                .filter_map(|cidr| subnet_of(cidr.addr(), cidr.prefix()))
+                .collect(),
+        );
+        self.derived.host_addresses = addresses
+            .iter()
+            .map(|cidr| cidr.addr())
+            .filter(|addr| !addr.is_loopback())
+            .collect();
+        self.derived.stale.rules = true;
+    }
+
+    fn on_setting(&mut self, setting: Setting, new: MeshConfig, now: Now) {
+        let (config, at) = (&mut self.config.mesh, now.instant);
+        match setting {
+            Setting::Advertised => {
+                config.advertised.clone_from(&new.advertised);
+                self.mesh
+                    .update_info(|info| info.addresses = new.advertised, at);
+            }
+            Setting::ConnLimit => {
+                config.conn_limit = new.conn_limit;
+                self.mesh.router.set_conn_limit(new.conn_limit, at);
+            }
+            Setting::Targets => {
+                let mut removed = std::mem::replace(&mut config.targets, new.targets.clone());
+                let added: Vec<_> = new
+                    .targets
+                    .iter()
+                    .filter(|target| !removed.contains(target))
+                    .cloned()
+                    .collect();
+                removed.retain(|target| !new.targets.contains(target));
+                self.mesh.change_targets(&added, &removed, at);
+            }
+            Setting::Trusted => {
+                (config.trusted, config.trusted_subnets) =
+                    (new.trusted, new.trusted_subnets.clone());
+                self.derive_fast_datapath(now);
+                self.mesh.router.set_trusted(new.trusted_subnets, at);
+            }
+        }
+    }
+
+    /// Adopts a new host name, unless this peer has a nickname of its own.
+    fn on_host_name(&mut self, name: Nickname, now: Now) {
+        if name.as_str().is_empty() {
             return;
         }
-        if let Err(error) = self.ipam.handle_message(from, body, now) {
-            self.effects.push_back(Trouble::Message(from, error).into());
+        let before = self.upkeep.host_name.replace(name.clone());
+        if before.is_some_and(|before| before != name && before == self.mesh.info().nickname) {
+            info!(nickname = %name, "the host name has changed");
+            self.mesh
+                .update_info(|info| info.nickname = name, now.instant);
         }
     }
+
+    pub(crate) fn on_mesh(&mut self, event: Event, now: Now) {
+        match event {
+            Event::Router(event) => self.on_router(event, now),
+            Event::Ipam(event) => self.on_ipam(*event, now),
+            Event::OwnNames => self.derived.stale.own_names = true,
+            Event::Place(key) => self.place(key),
+            Event::FindPorts(keys) => {
+                let mut lookups = Vec::new();
+                for (number, mac) in keys {
+                    match self.networks.key(number) {
+                        Some(network) => lookups.push((network.clone(), mac)),
+                        None => self.mesh.handle_port((number, mac), None, now.instant),
+                    }
+                }
+                self.effects.push_back(Effect::FindPorts(lookups));
+            }
+            Event::Published(peer, entry) => self.on_published(peer, entry, now),
+            Event::Withdrawn(peer, entry) => self.on_withdrawn(peer, entry),
+            Event::CaughtUp(peer) => {
+                self.rejoining.handle_caught_up();
+                self.derived.hold(peer);
+                self.derived.stale.state |= self.config.mesh.password;
+            }
+            Event::Forget(peer) => {
+                self.objects.forget(peer);
+                self.containers.forget(peer);
+                self.networks.forget(peer);
+                self.gateways.forget(peer);
+                self.datapaths.forget(peer);
+                self.derived.stale.selectors |= self.containers.wanted.set(peer, None);
+                self.derived.stale.rules = true;
+            }
+            Event::Renewed => self.derived.stale.state = true,
+            Event::Trouble(trouble @ Trouble::MacTableFull) => {
+                self.warnings.add(trouble.to_string())
+            }
+            Event::Trouble(trouble) => match trouble.source() {
+                Some(cause) => warn!("{trouble}: {cause}"),
+                None => warn!("{trouble}"),
+            },
+        }
+    }
+
+    /// Tells the bridge where a MAC is, if this host has its network.
+    pub(crate) fn place(&mut self, key @ (number, mac): Key) {
+        if let Some((network, placement)) = self
+            .networks
+            .key(number)
+            .zip(self.datapaths.place(key, &self.mesh))
+        {
+            self.effects
+                .push_back(Effect::Place(network.clone(), mac, placement));
+        }
+    }
+
+    fn on_published(&mut self, peer: PeerName, entry: Entry, now: Now) {
+        let stale = &mut self.derived.stale;
+        match entry {
+            Entry::Network(key) => self.networks.add_peer(peer, &key),
+            // A network without a password has none to replace.
+            Entry::Password(id, entry) if self.config.mesh.password => {
+                if password::handle_published(&mut self.objects.passwords, peer, &id, &entry, now) {
+                    password::publish(&self.objects.passwords, &mut self.mesh, now.instant);
+                    stale.state = true;
+                }
+            }
+            Entry::Shared(kind, id, revision) => {
+                self.objects.handle_published(peer, kind, id, revision, now);
+                self.rejoining.last_change = Some(now.instant);
+            }
+            Entry::Container(id, entry) => {
+                self.containers.set_remote(peer, id, Some(entry));
+                stale.rules |= self.config.keeps(Rule::RemoteLabels);
+            }
+            Entry::Carrier(gateway, entry) => {
+                self.gateways.set_remote(peer, gateway, Some(entry));
+                stale.gateways = true;
+            }
+            Entry::WantedLabels(keys) => {
+                stale.selectors |= self.containers.wanted.set(peer, Some(keys))
+            }
+            // The mesh handles these itself.
+            Entry::Password(..)
+            | Entry::Peer(_)
+            | Entry::Link(..)
+            | Entry::Ring(..)
+            | Entry::Name { .. }
+            | Entry::Mac(..) => {}
+        }
+    }
+
+    fn on_withdrawn(&mut self, peer: PeerName, entry: Entry) {
+        let stale = &mut self.derived.stale;
+        match entry {
+            Entry::Network(key) => self.networks.remove_peer(peer, &key),
+            Entry::Password(id, _) => self.objects.passwords.handle_withdrawn(peer, &id),
+            Entry::Shared(kind, id, _) => self.objects.handle_withdrawn(peer, kind, id),
+            Entry::Container(id, _) => {
+                self.containers.set_remote(peer, id, None);
+                stale.rules = true;
+            }
+            Entry::Carrier(gateway, _) => self.gateways.set_remote(peer, gateway, None),
+            Entry::WantedLabels(_) => stale.selectors |= self.containers.wanted.set(peer, None),
+            Entry::Peer(_)
+            | Entry::Link(..)
+            | Entry::Ring(..)
+            | Entry::Name { .. }
+            | Entry::Mac(..) => {}
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other events are the host's alone"
+    )]
+    fn on_router(&mut self, event: RouterEvent, now: Now) {
+        match event {
+            RouterEvent::Connected { peer, hello, .. } => {
+                info!(%peer, nickname = %hello.nickname, "connected");
+                if self.config.mesh.password {
+                    self.membership(now).greet(peer, &hello.version);
+                    self.derived.stale.state = true;
+                }
+                if !self.config.keeps(Rule::Barrier) {
+                    self.mesh.router.set_synced(peer, now.instant);
+                }
+            }
+            RouterEvent::Established { peer } => info!(%peer, "established: frames flow"),
+            RouterEvent::Disconnected { peer, why, reason } => {
+                if reason.is_some_and(is_routine) {
+                    debug!(%peer, why, "disconnected");
+                } else {
+                    warn!(%peer, why, "disconnected");
+                    self.upkeep.terminations += 1;
+                }
+                // What was to go over the connection would come too late.
+                self.outbox.drop_messages(|to| to == peer);
+                self.rejoining.forget(peer);
+            }
+            RouterEvent::Refused {
+                remote,
+                reason,
+                text,
+                ..
+            } if is_routine(reason) || reason == RefusalReason::OwnAddress => {
+                debug!(%remote, "refused: {text}");
+            }
+            RouterEvent::Refused {
+                remote,
+                reason,
+                text,
+                by_peer,
+            } => {
+                warn!(%remote, reason = reason.label(), by_peer, "refused: {text}");
+            }
+            RouterEvent::Message { from, body } => self.on_host_message(from, &body, now),
+            RouterEvent::TargetsChanged => self.derived.stale.state = true,
+            RouterEvent::FastDatapath { peer, event } => self.on_fast_datapath(peer, event),
+            event => self.effects.push_back(Effect::Router(event)),
+        }
+    }
+
+    fn on_fast_datapath(&mut self, peer: PeerName, event: FastDatapathEvent) {
+        self.derived.stale.fast_datapath = true;
+        match event {
+            FastDatapathEvent::Admit(host) => self.datapaths.admit(peer, Some(host)),
+            FastDatapathEvent::Revoke => self.datapaths.admit(peer, None),
+            FastDatapathEvent::Probe { addr, port, frame } => self
+                .effects
+                .push_back(Effect::ProbeVxlan(peer, (addr, port), frame)),
+            FastDatapathEvent::Use { datapath, why } => {
+                for key in self.datapaths.choose(peer, datapath, &why, &self.mesh) {
+                    self.place(key);
+                }
+            }
+        }
+    }
+
+    fn on_host_message(&mut self, from: PeerName, body: &[u8], now: Now) {
+        let Some((kind, number, text)) = host_message::parse(body) else {
+            return debug!(peer = %from, "malformed host message");
+        };
+        match kind {
+            QUESTION if self.surveys.admits(from, now.instant) => {
+                let own = self.describe(now);
+                survey::answer(from, number, &own, &mut self.mesh, now);
+            }
+            QUESTION => debug!(peer = %from, "a peer sends survey questions too often"),
+            REVOCATION | STANDING if !self.config.mesh.password => {}
+            REVOCATION => self.membership(now).handle_revocation(from, text),
+            STANDING => self.membership(now).handle_standing(from, text),
+            _ => self.surveys.handle_answer(from, number, text, now),
+        }
+        self.derived.stale.state |= matches!(kind, REVOCATION | STANDING);
+    }
+
+    pub(crate) fn membership(&mut self, now: Now) -> Membership<'_> {
+        Membership {
+            mesh: &mut self.mesh,
+            objects: &mut self.objects,
+            outbox: &mut self.outbox,
+            rejoining: &mut self.rejoining,
+            disconnects: self.config.keeps(Rule::DisconnectFirst),
+            now,
+        }
+    }
+
+    fn on_ipam(&mut self, event: IpamEvent, now: Now) {
+        let stale = &mut self.derived.stale;
+        match event {
+            IpamEvent::Persist(saved) => {
+                self.rejoining.last_change = Some(now.instant);
+                self.outbox.disk.set_pool(saved.pool, Some(saved));
+                // This may have resolved a conflict.
+                stale.fast_datapath = true;
+            }
+            IpamEvent::Forget(pool) => {
+                self.outbox.disk.set_pool(pool, None);
+                stale.links = true;
+            }
+            IpamEvent::Joined(_) => stale.links = true,
+            IpamEvent::Send { to, bytes } => self.outbox.hold_message(AddressMessage { to, bytes }),
+            IpamEvent::Answer { id, result } => self.on_allocation(Ticket(id.0), result),
+            // The status says how to give it a new address.
+            IpamEvent::Conflict {
+                container,
+                addr,
+                holder,
+            } => {
+                error!(%container, %addr, %holder, "address conflict: two rings met, and {holder} holds {addr} in the one that stays");
+                stale.fast_datapath = true;
+            }
+            // The mesh handles these itself.
+            IpamEvent::Announce { .. } | IpamEvent::Synced { .. } => {}
+        }
+    }
+
+    fn on_allocation(&mut self, ticket: Ticket, result: Result<Allocation, RequestError>) {
+        let Some(request) = self.allocations.remove(&ticket) else {
+            return;
+        };
+        let (answer, save) = match (result, request) {
+            (Err(error), _) => {
+                return self
+                    .effects
+                    .push_back(Effect::Reply(ticket, Err(convert::request_error(error))));
+            }
+            (Ok(_), Some((container, Some(claimed)))) => {
+                (Answer::Address(claimed), Save::Address(container))
+            }
+            (Ok(Allocation::Address { addr, prefix }), Some((container, None))) => (
+                Answer::Address(convert::cidr(addr, prefix)),
+                Save::Address(container),
+            ),
+            (Ok(_), _) => (Answer::Done, Save::Required),
+        };
+        self.outbox.hold(ticket, answer, save, Enforce::No);
+    }
+}
+
+/// Whether a connection ends because both peers dialled and one connection stays, or because there are too many to have all.
+fn is_routine(reason: RefusalReason) -> bool {
+    matches!(
+        reason,
+        RefusalReason::Unneeded | RefusalReason::Limit | RefusalReason::Duplicate
+    )
 }

@@ -29,10 +29,10 @@ fn only_what_matters_is_a_change() {
     assert!(view.apply(Update::Set(node("n1", "10.0.0.1")), now));
     let before = view.clone();
     assert!(!view.apply(Update::Set(node("n1", "10.0.0.1")), now));
-    assert!(Arc::ptr_eq(&before.nodes, &view.nodes) && view.has_node("n1"));
+    assert!(Arc::ptr_eq(&before.nodes, &view.nodes) && view.nodes.len() == 1);
     assert!(view.apply(Update::Gone(node("n1", "10.0.0.1")), now));
     assert!(!view.apply(Update::Gone(node("n1", "10.0.0.1")), now));
-    assert!(before.has_node("n1") && !view.has_node("n1"));
+    assert!(before.nodes.len() == 1 && view.nodes.is_empty());
 }
 
 #[test]
@@ -56,8 +56,14 @@ fn a_fault_lasts_until_news_come_and_changes_no_rules() {
     view.apply(Update::<Node>::Fault(fault()), now + Duration::from_secs(3));
     assert!(!view.is_current(Kind::Policies) && view.policies.len() == 1);
     let later = now + Duration::from_secs(5);
-    let said = "no news of nodes, networkpolicies for 5 s: the connection ended: reset";
-    assert_eq!(view.faults(later), [said]);
+    let fault = (
+        "the connection ended: reset".to_owned(),
+        (vec!["nodes", "networkpolicies"], now),
+    );
+    assert_eq!(
+        view.for_peer(String::new(), String::new()).faults,
+        [fault].into()
+    );
     assert!(view.apply(Update::<NetworkPolicy>::Live, later));
     assert!(view.is_current(Kind::Policies));
 }

@@ -61,19 +61,6 @@ impl Selector {
         })
     }
 
-    /// Selects what has all these labels, with any values.
-    pub(crate) fn having<'a>(keys: impl IntoIterator<Item = &'a str>) -> Self {
-        let exists = |key: &str| Requirement {
-            key: key.to_owned(),
-            operator: Operator::Exists,
-            values: Vec::new(),
-        };
-        Self {
-            match_labels: Labels::new(),
-            match_expressions: keys.into_iter().map(exists).collect(),
-        }
-    }
-
     /// Whether these labels meet every requirement.
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
         self.matches_by(|key| labels.get(key).map(String::as_str))

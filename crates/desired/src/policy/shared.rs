@@ -1,30 +1,11 @@
-//! The policies that all peers agree on.
+//! The labels that hosts must publish for policies to select their containers.
 
 use std::collections::BTreeSet;
 
 use weft_api::policy::{NAMESPACE_LABEL, PORTS_LABEL};
-use weft_gossip::{Kind, Object};
 
-use crate::policy::id::PolicyId;
 use crate::policy::manifest::Policy;
 use crate::policy::selector::{ABSENT_LABEL, Labels, Selector};
-
-impl Object for Policy {
-    const KIND: Kind = Kind::Policy;
-    type Id = PolicyId;
-
-    fn id(&self) -> &PolicyId {
-        &self.id
-    }
-
-    fn manifest(&self) -> String {
-        self.to_json().to_string()
-    }
-
-    fn parse(manifest: &str) -> Option<Self> {
-        Self::stored(&serde_json::from_str(manifest).ok()?).ok()
-    }
-}
 
 /// The label keys that policies refer to; other labels need not be published.
 pub fn label_keys<'a>(policies: impl Iterator<Item = &'a Policy>) -> BTreeSet<&'a str> {
@@ -65,7 +46,7 @@ mod tests {
     fn it_is_read_back_and_names_the_labels_it_asks_for() {
         let spec = json!({ "podSelector": { "matchLabels": { "role": "db" } } });
         let policy = Policy::new(json!({ "metadata": { "name": "p" }, "spec": spec })).unwrap();
-        assert_eq!(Policy::parse(&policy.manifest()), Some(policy.clone()));
+        assert_eq!(Policy::stored(&policy.to_json()), Ok(policy.clone()));
         let keys: Vec<_> = label_keys([&policy].into_iter()).into_iter().collect();
         assert_eq!(keys, ["role", "weft.namespace", "weft.ports"]);
         assert_eq!(label_keys([].into_iter()).len(), 0);

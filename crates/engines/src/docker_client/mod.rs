@@ -33,7 +33,7 @@ pub(crate) use networks::RunningEndpoint;
 pub use service::Service;
 
 /// The id prefix for interfaces on Docker's networks, and for their names.
-pub const ENDPOINT_PREFIX: &str = "docker-endpoint:";
+pub const ENDPOINT_PREFIX: &str = weft_api::types::ENDPOINT_PREFIX;
 
 /// A Docker daemon on this host.
 #[derive(Debug)]

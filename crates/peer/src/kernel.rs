@@ -1,0 +1,57 @@
+//! The desired state, and how far the kernel has followed it.
+
+use std::collections::BTreeMap;
+
+use weft_desired::{Applied, Desired, Part, Subject, Trouble};
+
+/// What the kernel should hold, and what its driver has reported.
+#[derive(Debug, Default)]
+pub(crate) struct Kernel {
+    pub(crate) desired: Desired,
+    applied: BTreeMap<Part, Applied>,
+    /// The sum of all versions when the driver was last given them.
+    announced: u64,
+}
+
+impl Kernel {
+    pub(crate) fn handle_applied(&mut self, applied: Applied) {
+        self.applied.insert(applied.part, applied);
+    }
+
+    /// Whether the desired state has changed since the last call.
+    pub(crate) fn take_change(&mut self) -> bool {
+        let versions = Part::ALL
+            .iter()
+            .map(|part| self.desired.version(*part))
+            .sum();
+        std::mem::replace(&mut self.announced, versions) != versions
+    }
+
+    /// Whether this version of a part, or a later one, is in force or has failed.
+    pub(crate) fn has_applied(&self, part: Part, version: u64) -> bool {
+        self.applied
+            .get(&part)
+            .is_some_and(|applied| applied.version >= version)
+    }
+
+    /// Whether the present version of a part is in force or has failed.
+    pub(crate) fn is_current(&self, part: Part) -> bool {
+        self.has_applied(part, self.desired.version(part))
+    }
+
+    /// All that is not as desired in a part.
+    pub(crate) fn troubles(&self, part: Part) -> &[Trouble] {
+        self.applied
+            .get(&part)
+            .map_or(&[], |applied| &applied.trouble)
+    }
+
+    /// Why something in a part is not as desired, if so.
+    pub(crate) fn trouble(&self, part: Part, subject: &Subject) -> Option<&str> {
+        let trouble = self
+            .troubles(part)
+            .iter()
+            .find(|trouble| trouble.subject == *subject)?;
+        Some(&trouble.why)
+    }
+}

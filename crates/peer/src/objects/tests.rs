@@ -1,0 +1,184 @@
+//! Tests of the store as a whole, and of the formats that releases have written.
+
+use serde_json::json;
+
+use super::*;
+
+const PEER: PeerName = PeerName::from_bytes([2; 6]);
+
+fn policy(name: &str) -> Policy {
+    let manifest = json!({ "kind": "NetworkPolicy", "metadata": { "name": name }, "spec": { "podSelector": {} } });
+    Policy::decode(&manifest.to_string()).unwrap()
+}
+
+fn start(state: &State) -> Objects {
+    Objects::new(state, Passwords::default())
+}
+
+/// The state that the next write would leave.
+fn saved(objects: &Objects) -> State {
+    let mut state = State::default();
+    state.history = objects.save(&mut state.sections);
+    state
+}
+
+fn stage(objects: &mut Objects, names: &[&str], now: Now) {
+    let policies: Vec<Policy> = names.iter().map(|name| policy(name)).collect();
+    let edit = objects.apply(&policies, now).unwrap();
+    objects.stage(Ticket(1), edit, now);
+}
+
+/// Writes what is staged; returns whether each command succeeded.
+fn write(objects: &mut Objects, outcome: &Result<(), Failure>) -> Vec<bool> {
+    objects.handle_submitted();
+    objects
+        .handle_saved(outcome)
+        .iter()
+        .map(|(_, result)| result.is_ok())
+        .collect()
+}
+
+fn ids(objects: &Objects) -> Vec<String> {
+    objects.all::<Policy>().map(|policy| policy.id()).collect()
+}
+
+#[test]
+fn an_edit_is_in_force_only_after_its_write_and_a_failed_one_leaves_nothing() {
+    let (mut objects, now) = (start(&State::default()), Now::for_test());
+    stage(&mut objects, &["a"], now);
+    assert_eq!(ids(&objects), [""; 0]);
+    assert_eq!(ids(&start(&saved(&objects))), ["default/a"]);
+    assert_eq!(
+        write(&mut objects, &Err(Failure::unavailable("full"))),
+        [false]
+    );
+    assert_eq!(ids(&objects), [""; 0]);
+    assert_eq!(ids(&start(&saved(&objects))), [""; 0]);
+
+    stage(&mut objects, &["a"], now);
+    assert_eq!(write(&mut objects, &Ok(())), [true]);
+    assert_eq!(ids(&objects), ["default/a"]);
+    assert!(objects.apply(&[policy("a")], now).unwrap().is_empty());
+}
+
+#[test]
+fn a_command_that_repeats_a_staged_one_does_not_fail_with_it() {
+    let (mut objects, now) = (start(&State::default()), Now::for_test());
+    stage(&mut objects, &["a"], now);
+    objects.handle_submitted();
+    stage(&mut objects, &["a"], now);
+    assert_eq!(
+        objects
+            .handle_saved(&Err(Failure::unavailable("full")))
+            .len(),
+        1
+    );
+    assert_eq!(write(&mut objects, &Ok(())), [true]);
+    assert_eq!(ids(&objects), ["default/a"]);
+}
+
+#[test]
+fn a_command_that_outwaits_the_disk_says_whether_its_change_may_come() {
+    let (mut objects, now) = (start(&State::default()), Now::for_test());
+    stage(&mut objects, &["submitted"], now);
+    objects.handle_submitted();
+    stage(&mut objects, &["queued"], now);
+    let failed = objects.handle_timeout(now + COMMIT_TIMEOUT);
+    let errors: Vec<String> = failed
+        .into_iter()
+        .map(|(_, result)| result.unwrap_err().error)
+        .collect();
+    assert!(
+        errors[0].contains("will be if") && errors[1].contains("nothing was changed"),
+        "{errors:?}"
+    );
+    assert!(objects.handle_saved(&Ok(())).is_empty());
+    assert_eq!(ids(&objects), ["default/submitted"]);
+}
+
+#[test]
+fn a_change_made_here_outlives_its_removal_by_a_distrusted_peer() {
+    let (mut objects, now) = (start(&State::default()), Now::for_test());
+    stage(&mut objects, &["a", "b"], now);
+    write(&mut objects, &Ok(()));
+    for (id, manifest) in [
+        ("default/b", None),
+        ("default/c", Some(policy("c").encode().into())),
+    ] {
+        let revision = Revision {
+            since: now.unix_seconds() + 9,
+            manifest,
+            after: Vec::new(),
+        };
+        objects.handle_published(PEER, Kind::Policy, id.to_owned(), revision, now);
+    }
+    objects.distrust();
+
+    let mut objects = start(&saved(&objects));
+    assert_eq!(objects.count_confirmed(), 1);
+    assert_eq!(objects.drop_provisional(), ["policy default/c"]);
+    assert_eq!(ids(&start(&saved(&objects))), ["default/a", "default/b"]);
+}
+
+#[test]
+fn a_field_of_a_later_release_makes_a_gateway_or_service_undecodable() {
+    let gateway = r#"{"name":"out","to":["0.0.0.0/0"],"inner":"10.32.0.9/12","hosts":["a"]}"#;
+    let service = r#"{"name":"web","ports":[{"port":80,"target":80}],"labels":{"a":"b"},"addresses":["10.32.0.9/12"]}"#;
+    let later = |manifest: &str| manifest.replacen('{', r#"{"more":1,"#, 1);
+    assert!(Gateway::decode(gateway).is_some() && Gateway::decode(&later(gateway)).is_none());
+    assert!(Service::decode(service).is_some() && Service::decode(&later(service)).is_none());
+}
+
+fn rewritten<T: Object>(id: &str, manifest: &str) -> String {
+    let object = T::decode(manifest).unwrap();
+    assert_eq!(object.id(), id);
+    object.encode()
+}
+
+#[test]
+fn gossip_of_release_0_2_0_is_read_whole_and_written_the_same() {
+    let mut kinds = BTreeSet::new();
+    // What one router published, a key and its value on each line.
+    for line in include_str!("../released/gossip-0.2.0.txt").lines() {
+        let (key, value) = line.split_once(' ').unwrap_or((line, ""));
+        let mut entry = Entry::parse(key, value).unwrap().unwrap();
+        if let Entry::Shared(kind, id, revision) = &mut entry {
+            let rewrite = match kind {
+                Kind::Policy => rewritten::<Policy>,
+                Kind::Gateway => rewritten::<Gateway>,
+                Kind::Service => rewritten::<Service>,
+            };
+            revision.manifest = revision
+                .manifest
+                .take()
+                .map(|manifest| rewrite(id, &manifest).into());
+        }
+        assert_eq!(entry.encode(), Ok((key.to_owned(), value.to_owned())));
+        kinds.extend(key.split('/').next());
+    }
+    let all = "carrier container gateway link mac name net password peer policy ring service";
+    assert_eq!(kinds, all.split(' ').collect());
+}
+
+#[test]
+fn objects_in_a_state_of_release_0_2_0_are_in_force_and_saved_the_same() {
+    let file: serde_json::Value =
+        serde_json::from_str(include_str!("../../../../src/state/released-0.2.0.json")).unwrap();
+    let mut state = State::default();
+    for (kind, section) in Kind::ALL
+        .into_iter()
+        .zip(["policies", "gateways", "services"])
+    {
+        state
+            .sections
+            .objects
+            .insert(kind, serde_json::from_value(file[section].clone()).unwrap());
+    }
+    let objects = start(&state);
+    assert_eq!(
+        objects.count_confirmed(),
+        state.sections.objects.values().flatten().count()
+    );
+    assert!(objects.stored().all(|(.., stored)| stored.object.is_some()));
+    assert_eq!(saved(&objects).sections, state.sections);
+}

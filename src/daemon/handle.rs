@@ -1,0 +1,154 @@
+//! How other tasks reach the event loop.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use weft_peer::{Answer, Failure, Input, Now, Peer, Pending};
+use weft_router::ConnId;
+
+use super::Daemon;
+
+/// Something for the event loop's mailbox.
+pub(crate) enum Event {
+    /// Somebody connected to the control port.
+    Accepted {
+        stream: TcpStream,
+        remote: SocketAddr,
+    },
+    /// A dial ended.
+    Dialed {
+        conn: ConnId,
+        outcome: Result<(TcpStream, SocketAddr), String>,
+    },
+    /// Bytes came over a control connection.
+    Bytes { conn: ConnId, bytes: Vec<u8> },
+    /// A control connection ended.
+    Closed { conn: ConnId, why: String },
+    /// A function to run in the loop.
+    Call(Call),
+    /// A signal, or `weft stop`, ends the router.
+    Stop,
+}
+
+type Call = Box<dyn FnOnce(&mut Daemon, Now) + Send>;
+
+/// Runs functions in the event loop.
+#[derive(Debug, Clone)]
+pub(crate) struct Handle(pub(crate) mpsc::Sender<Event>);
+
+impl Handle {
+    /// Runs a function in the loop, which waits for it.
+    pub(crate) async fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&mut Daemon, Now) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (sender, result) = oneshot::channel();
+        let call = move |daemon: &mut Daemon, now| drop(sender.send(call(daemon, now)));
+        self.0
+            .send(Event::Call(Box::new(call)))
+            .await
+            .map_err(stopping)?;
+        result.await.map_err(stopping)
+    }
+
+    /// Reads from the peer.
+    pub(crate) async fn query<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&Peer) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        self.call(|daemon, _| query(&daemon.peer)).await
+    }
+
+    /// Takes a snapshot and examines it outside the loop, since it may have thousands of objects and containers.
+    pub(crate) async fn examine<V: Send + 'static, T: Send + 'static>(
+        &self,
+        snapshot: fn(&Peer) -> V,
+        examine: impl FnOnce(&V) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let view = self.query(snapshot).await?;
+        spawn_blocking(move || examine(&view))
+            .await
+            .map_err(Failure::unavailable)
+    }
+
+    /// Runs a command and waits for its reply.
+    pub(crate) async fn command<T: Send + 'static>(
+        &self,
+        command: impl FnOnce(&mut Peer, Now) -> Result<Pending<T>, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        Ok(self
+            .request(|daemon, now| command(&mut daemon.peer, now))
+            .await?
+            .0)
+    }
+
+    /// Runs a command and waits for its reply, which may carry more. It is cancelled if this future is dropped first.
+    pub(crate) async fn request<T: Send + 'static>(
+        &self,
+        command: impl FnOnce(&mut Daemon, Now) -> Result<Pending<T>, Failure> + Send + 'static,
+    ) -> Result<(T, Answer), Failure> {
+        let mut guard = CancelOnDrop(Some(self.clone()));
+        let (reply, answer) = oneshot::channel();
+        let begin = |daemon: &mut Daemon, now| {
+            let Pending { ticket, value } = command(daemon, now)?;
+            daemon.io.waiting.replies.insert(ticket, reply);
+            Ok(value)
+        };
+        let done = async { Ok((self.call(begin).await??, answer.await.map_err(stopping)??)) }.await;
+        guard.0 = None;
+        done
+    }
+
+    /// Waits until a condition holds, but no longer than `patience`. It is tested in every turn, so it must be cheap.
+    pub(crate) async fn until(
+        &self,
+        patience: Duration,
+        holds: impl Fn(&Peer) -> bool + Send + 'static,
+    ) -> Result<(), Failure> {
+        let (waker, woken) = oneshot::channel();
+        self.call(|daemon, _| daemon.io.waiting.conditions.push((Box::new(holds), waker)))
+            .await?;
+        timeout(patience, woken)
+            .await
+            .unwrap_or(Ok(()))
+            .map_err(stopping)
+    }
+
+    /// Ends the router.
+    pub(crate) async fn stop(&self) {
+        // It may be stopping already.
+        let _ = self.0.send(Event::Stop).await;
+    }
+}
+
+/// Has the loop cancel the commands whose callers have gone away.
+struct CancelOnDrop(Option<Handle>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        let cancel = |daemon: &mut Daemon, now| {
+            daemon.io.waiting.replies.retain(|ticket, reply| {
+                let is_gone = reply.is_closed();
+                if is_gone {
+                    daemon.peer.handle(Input::Cancel(*ticket), now);
+                }
+                !is_gone
+            });
+        };
+        if let Some((handle, runtime)) = self
+            .0
+            .take()
+            .zip(tokio::runtime::Handle::try_current().ok())
+        {
+            runtime.spawn(async move { handle.call(cancel).await });
+        }
+    }
+}
+
+fn stopping<E>(_: E) -> Failure {
+    Failure::unavailable("the router is stopping")
+}
