@@ -3,100 +3,49 @@
 //! Every error that can be found from the arguments alone is found here, before the host is touched. No later code sees
 //! raw arguments.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use crate::resolver::DnsConfig;
 use thiserror::Error;
 use weft_api::Cidr as ApiCidr;
-use weft_api::types::Setting;
 use weft_api::values::trimmed;
 use weft_cli::LaunchArgs;
 use weft_cli::flag_parsers::IpallocInit;
 use weft_cli::launch::FASTDP_PORT;
+use weft_desired::LinkNames;
 use weft_dns::Domain;
-use weft_gossip::{DefaultRange, PeerInfo};
-use weft_ipam::{Cidr, Init, MAX_POOLS};
+use weft_engines::attach::HOST_PREFIX;
+use weft_gossip::PeerInfo;
+use weft_ipam::{Cidr, Init, MAX_POOLS, Rules, Times};
 use weft_kubernetes::{Account, AccountError};
+use weft_linux::bridge_link;
+use weft_linux::reconcile::KernelConfig;
+use weft_peer::{IpamConfig, MeshConfig, convert};
+use weft_router::ParseTargetError;
 use weft_router::ciphers::by_speed;
-use weft_router::{Identity, ParseTargetError, Psk, Target};
-use weft_wire::control::Suite;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
-use crate::convert;
 use crate::kubernetes::KubernetesConfig;
-use crate::vxlan::FastDatapathConfig;
+use crate::resolver::DnsConfig;
 
-/// Everything about one run of the router that does not change while it runs.
+/// Everything about one run of the router.
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
-    pub(crate) name: PeerName,
-    pub(crate) nickname: Nickname,
-    pub(crate) uid: PeerUid,
-    /// Unix seconds.
-    pub(crate) started: u64,
-    pub(crate) version: &'static str,
-    pub(crate) state_dir: PathBuf,
-    pub(crate) mesh: MeshConfig,
-    pub(crate) ipam: IpamConfig,
+    pub(crate) peer: weft_peer::Config,
     pub(crate) dns: Option<DnsConfig>,
     pub(crate) host: HostConfig,
     /// The Kubernetes cluster to follow, if any.
     pub(crate) kubernetes: Option<KubernetesConfig>,
-    /// Which node of which cluster this is, once that is known.
-    pub(crate) node: Option<String>,
-    /// All settings as they were given.
-    pub(crate) settings: Vec<Setting>,
-}
-
-/// Connection settings.
-#[derive(Debug, Clone)]
-pub(crate) struct MeshConfig {
-    pub(crate) cluster: String,
-    pub(crate) password: bool,
-    pub(crate) host: Option<IpAddr>,
-    pub(crate) port: u16,
-    /// The addresses at which others reach us, as configured by the operator.
-    pub(crate) advertised: Vec<SocketAddr>,
-    pub(crate) discovery: bool,
-    pub(crate) conn_limit: usize,
-    pub(crate) trusted: Vec<ApiCidr>,
-    /// The same, as connections are compared with them.
-    pub(crate) trusted_subnets: Vec<Cidr>,
-    /// The configured ciphers in order of preference; empty selects those that are fast on this host.
-    pub(crate) ciphers: Vec<Suite>,
-    /// The port of the fast datapath, unless it is switched off.
-    pub(crate) fast_port: Option<u16>,
-    pub(crate) mtu: u16,
-    /// Whether MACs are published to other peers and accepted from them.
-    pub(crate) mac_gossip: bool,
-    /// Whether we answer address resolution requests on the owner's behalf.
-    pub(crate) arp_answers: bool,
-    /// Whether containers may get TCP packets of more than 64 KiB.
-    pub(crate) big_tcp: bool,
-    pub(crate) targets: Vec<Target>,
-    /// Whether the peers of the last run are connected to, too.
-    pub(crate) resume: bool,
-}
-
-/// Address allocation settings.
-#[derive(Debug, Clone)]
-pub(crate) struct IpamConfig {
-    /// None if allocation is switched off. Those of IPv4 first; the first of each family is the default one.
-    pub(crate) pools: Vec<Cidr>,
-    /// Where containers get their addresses from: one of each family there are pools of, IPv4 first.
-    pub(crate) default_subnets: Vec<Cidr>,
-    pub(crate) init: Init,
-    /// Whether another system gives out addresses of the pools, too.
-    pub(crate) shared: bool,
 }
 
 /// Settings local to this host.
 #[derive(Debug, Clone)]
 pub(crate) struct HostConfig {
-    pub(crate) bridge: String,
+    pub(crate) state_dir: PathBuf,
+    /// The only address to listen on and to dial from, if any.
+    pub(crate) address: Option<IpAddr>,
     pub(crate) tap: String,
     pub(crate) vxlan: String,
     /// Data-plane threads in each direction.
@@ -154,32 +103,11 @@ pub(crate) struct Run {
     /// The name that goes with our key.
     pub(crate) own: PeerName,
     pub(crate) uid: PeerUid,
-    /// Unix seconds.
-    pub(crate) started: u64,
+    pub(crate) generation: u64,
     pub(crate) password: bool,
 }
 
 impl Config {
-    /// The information that this host publishes about itself.
-    pub(crate) fn peer_info(&self) -> PeerInfo {
-        let ranges = Cidr::first_of_each_family(&self.ipam.pools).into_iter();
-        let ranges = ranges.map(|pool| DefaultRange {
-            first: pool.first().into(),
-            prefix: pool.prefix(),
-        });
-        PeerInfo {
-            nickname: self.nickname.clone(),
-            uid: self.uid,
-            port: self.mesh.port,
-            addresses: self.mesh.advertised.clone(),
-            mtu: self.mesh.mtu,
-            version: self.version.to_owned(),
-            started: self.started,
-            node: self.node.clone(),
-            ranges: ranges.collect(),
-        }
-    }
-
     /// Parses the arguments.
     ///
     /// # Errors
@@ -187,18 +115,32 @@ impl Config {
     pub(crate) fn new(args: &LaunchArgs, socket: &Path, run: Run) -> Result<Self, ConfigError> {
         let nickname = args.identity.nickname.clone().unwrap_or_else(host_name);
         let threads = args.host.threads.and_then(NonZeroUsize::new);
+        let (mut mesh, ipam, dns) = (mesh(args, run.password)?, ipam(args)?, dns(args)?);
+        if mesh.ciphers.is_empty() {
+            mesh.ciphers = by_speed(aes_in_hardware(), Instant::now);
+        }
         Ok(Self {
-            name: args.identity.name.unwrap_or(run.own),
-            nickname: Nickname::new(trimmed(&nickname)),
-            uid: run.uid,
-            started: run.started,
-            version: env!("CARGO_PKG_VERSION"),
-            state_dir: args.host.state_dir.clone(),
-            mesh: mesh(args, run.password)?,
-            ipam: ipam(args)?,
-            dns: dns(args)?,
-            host: HostConfig {
+            peer: weft_peer::Config {
+                name: args.identity.name.unwrap_or(run.own),
+                nickname: Nickname::new(trimmed(&nickname)),
+                uid: run.uid,
+                generation: run.generation,
+                version: env!("CARGO_PKG_VERSION"),
+                mesh,
+                ipam,
+                dns: dns.as_ref().map(|dns| weft_peer::DnsConfig {
+                    domain: dns.domain.clone(),
+                    listen: dns.listen,
+                    ttl: dns.ttl,
+                }),
                 bridge: args.host.bridge.as_str().to_owned(),
+                copied_state: None,
+                broken: None,
+            },
+            dns,
+            host: HostConfig {
+                state_dir: args.host.state_dir.clone(),
+                address: args.mesh.host,
                 tap: args.host.tap.as_str().to_owned(),
                 vxlan: args.host.vxlan.as_str().to_owned(),
                 threads: threads.unwrap_or_else(weft_dataplane::default_threads),
@@ -206,61 +148,28 @@ impl Config {
                 status_addr: args.host.status_addr.0.map(|at| at.0),
             },
             kubernetes: kubernetes(args)?,
-            node: None,
-            settings: args.settings.clone(),
         })
     }
 
     /// The configured address pools in API form, the default one first.
     pub(crate) fn ranges(&self) -> Vec<ApiCidr> {
-        self.ipam.pools.iter().map(convert::api_cidr).collect()
+        self.peer.ipam.pools.iter().map(convert::api_cidr).collect()
     }
 
-    /// The resolver's address. ARP packets about it must not cross hosts, because every bridge has it.
-    pub(crate) fn dns_address(&self) -> Ipv4Addr {
-        self.dns
-            .as_ref()
-            .map_or(Ipv4Addr::UNSPECIFIED, DnsConfig::address)
-    }
-
-    /// The configuration for the fast datapath.
-    pub(crate) fn fast_datapath(&self) -> FastDatapathConfig {
-        let off = match self.mesh.fast_port {
-            None => Some("switched off (--no-fastdp)"),
-            Some(_) if !self.mesh.mac_gossip => Some("switched off (--no-mac-gossip)"),
-            Some(_) if self.mesh.trusted.is_empty() => Some("no subnet is trusted"),
-            Some(_) => None,
-        };
-        FastDatapathConfig {
-            port: self.mesh.fast_port.unwrap_or_default(),
-            device: self.host.vxlan.clone(),
-            bridge: self.host.bridge.clone(),
-            off: off.map(str::to_owned),
-        }
-    }
-
-    /// The configuration for the router state machine.
-    pub(crate) fn router(&self, identity: Identity, psks: Vec<Psk>) -> weft_router::Config {
-        let ciphers = match self.mesh.ciphers.is_empty() {
-            true => by_speed(aes_in_hardware(), Instant::now),
-            false => self.mesh.ciphers.clone(),
-        };
-        weft_router::Config {
-            identity,
-            name: self.name,
-            nickname: self.nickname.clone(),
-            uid: self.uid,
-            started: self.started,
-            psks,
-            cluster: self.mesh.cluster.clone(),
-            port: self.mesh.port,
-            mtu: self.mesh.mtu,
-            version: self.version.to_owned(),
-            pools: self.ipam.pools.iter().map(Cidr::to_string).collect(),
-            conn_limit: self.mesh.conn_limit,
-            discovery: self.mesh.discovery,
-            trusted: self.mesh.trusted_subnets.clone(),
-            ciphers,
+    /// What the kernel's driver needs to know.
+    pub(crate) fn kernel(&self) -> KernelConfig {
+        KernelConfig {
+            links: LinkNames {
+                bridge: self.peer.bridge.clone(),
+                tap: self.host.tap.clone(),
+            },
+            mac: self.peer.name.to_mac(),
+            mtu: self.peer.mesh.mtu.into(),
+            tap_queues: self.host.threads,
+            vxlan: self.host.vxlan.clone(),
+            vxlan_port: self.peer.mesh.fast_port.unwrap_or_default(),
+            port_prefix: HOST_PREFIX,
+            bridge_links: self.host.state_dir.join(bridge_link::LIST),
         }
     }
 }
@@ -289,7 +198,6 @@ pub(crate) fn mesh(args: &LaunchArgs, password: bool) -> Result<MeshConfig, Conf
         advertised: advertised.collect(),
         cluster: args.identity.cluster.clone(),
         password,
-        host: args_mesh.host,
         port: args_mesh.port,
         discovery: !args_mesh.no_discovery,
         conn_limit: args_mesh.conn_limit,
@@ -331,6 +239,8 @@ fn ipam(args: &LaunchArgs) -> Result<IpamConfig, ConfigError> {
         pools,
         default_subnets,
         init,
+        times: Times::DEFAULT,
+        rules: Rules::KEPT,
     })
 }
 

@@ -17,15 +17,9 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
 use weft_api::Report;
 use weft_api::report::{ConnectionState, Known, Overlay, Owner, Reach};
+use weft_peer::DatapathChanges;
 
 use weft_dataplane::Counters;
-
-/// How often frames to some peer changed their datapath.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Changes {
-    pub(crate) to_kernel: u64,
-    pub(crate) to_router: u64,
-}
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -44,7 +38,7 @@ pub(crate) struct Counts<'a> {
     /// Peers and peer entries ignored for lack of room, by limit.
     pub(crate) left_out: [(&'static str, u64); 3],
     /// How often frames to a peer changed their datapath.
-    pub(crate) datapath_changes: Changes,
+    pub(crate) datapath_changes: DatapathChanges,
     /// Whether `/ready` succeeds.
     pub(crate) is_ready: bool,
     /// How DNS queries ended; none without a resolver.
@@ -178,7 +172,7 @@ fn gossip(page: &mut Page, counters: &weft_gossip::Counters, beyond: [(&'static 
     );
 }
 
-fn fastdp(page: &mut Page, report: &Report, changes: Changes) {
+fn fastdp(page: &mut Page, report: &Report, changes: DatapathChanges) {
     let connections = report.router.connections.iter();
     let by_kernel = connections.filter(|c| c.overlay == Some(Overlay::Fastdp));
     page.gauge(

@@ -15,8 +15,9 @@ mod check;
 pub mod command;
 mod editable_text;
 mod editor;
-mod history;
+pub(crate) mod history;
 mod launched;
+pub(crate) mod neighbours;
 pub(crate) mod private_file;
 mod readable;
 pub(crate) mod recovery;
@@ -27,26 +28,28 @@ mod writer;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::Value;
+use serde::{Deserialize, Deserializer, Serialize};
 use thiserror::Error;
 use weft_api::Cidr;
+use weft_gossip::Kind;
 use weft_ipam::Saved;
+use weft_peer::state::Sections;
+pub(crate) use weft_peer::state::{
+    AttachmentState, BindingState, ExposedState, History, Links, NameState, NetworkState,
+    PasswordState, SharedState, UserState, hex, unhex, unhex_key,
+};
 use weft_router::Identity;
-use weft_wire::{Malformed, NetworkKey, PeerName};
-use zeroize::Zeroizing;
+use weft_wire::Malformed;
 
 use crate::machine_identity::Machine;
-pub(crate) use history::{Displaced, History, PasswordHistory};
 pub(crate) use launched::Launched;
 use readable::{Misfit, Pool};
 pub(crate) use runtime_copy::RuntimeCopy;
 pub(crate) use store::{StateError, Store, make as make_directory};
-pub(crate) use writer::{Changes, Outcome, Writer};
+pub(crate) use writer::{Outcome, Writer};
 
 /// Version of the file's format; a file of another version is not read.
 const FORMAT: u32 = 1;
@@ -110,75 +113,6 @@ pub(crate) struct State {
     pub kubernetes_nodes: BTreeMap<String, String>,
 }
 
-/// A policy, or something else that the cluster agrees on, as the state file has it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct SharedState {
-    /// When it was applied or removed, Unix seconds.
-    pub(crate) since: u64,
-    /// The manifest; none once it is removed. The state is copied at every change, and this is not.
-    #[serde(
-        default,
-        serialize_with = "write_shared",
-        deserialize_with = "read_shared"
-    )]
-    pub(crate) manifest: Option<Arc<Value>>,
-}
-
-fn write_shared<S: Serializer>(manifest: &Option<Arc<Value>>, to: S) -> Result<S::Ok, S::Error> {
-    manifest.as_deref().serialize(to)
-}
-
-fn read_shared<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Arc<Value>>, D::Error> {
-    Ok(Option::deserialize(from)?.map(Arc::new))
-}
-
-/// One password, as the state file has it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct PasswordState {
-    /// The key made from it, hex; none once it is removed.
-    pub(crate) key: Option<String>,
-    /// When it was added or removed, Unix seconds.
-    pub(crate) since: u64,
-}
-
-/// What a network is on this host, and who uses it.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct NetworkState {
-    /// Its links; none for the default network, whose names are arguments.
-    pub links: Option<Links>,
-    /// Containers, and networks of Docker's; what each said when it joined.
-    pub users: BTreeMap<String, UserState>,
-}
-
-/// The links of one network.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Links {
-    /// The bridge containers are put on.
-    pub bridge: String,
-    /// The router's port on it.
-    pub tap: String,
-}
-
-impl Links {
-    /// Those of a network other than the default one, whose bridge has this name.
-    pub(crate) fn of_bridge(bridge: String) -> Self {
-        let tap = format!("{bridge}t");
-        Self { bridge, tap }
-    }
-}
-
-/// What the user of a network said.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct UserState {
-    /// Whether multicast is sent into the network.
-    pub multicast: bool,
-}
-
 /// Ring and allocations of one pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -222,83 +156,6 @@ impl<'de> Deserialize<'de> for Form {
     }
 }
 
-/// One name of one of our containers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct NameState {
-    /// Fully qualified, with the trailing dot.
-    pub name: String,
-    /// The container it belongs to.
-    pub container: String,
-    /// Its address.
-    pub addr: IpAddr,
-}
-
-/// How one of our containers was attached, where that is not as `weft attach` does it without options.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct AttachmentState {
-    /// The network it is on, by key.
-    pub network: String,
-    /// The addresses it was attached with.
-    pub addresses: Vec<IpAddr>,
-    /// Whether multicast leaves by it.
-    pub multicast: bool,
-    /// Whether the container has names and a way to the resolver.
-    pub dns: bool,
-    /// Rate limit in bits per second, for each direction.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bandwidth: Option<u64>,
-}
-
-impl AttachmentState {
-    /// Whether nothing would be lost if it were not kept.
-    pub(crate) fn is_default(&self) -> bool {
-        self.network == default_network() && self.multicast && self.dns && self.bandwidth.is_none()
-    }
-}
-
-/// One interface of one of our containers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct BindingState {
-    /// The container it belongs to.
-    pub container: String,
-    /// The network it is on, by key.
-    #[serde(default = "default_network")]
-    pub network: String,
-    /// Its MAC.
-    pub mac: String,
-    /// The host's end of it.
-    pub port: String,
-    /// Its addresses.
-    pub addresses: Vec<IpAddr>,
-}
-
-impl BindingState {
-    /// Whether it is on the default network, the one with gateways and services.
-    pub(crate) fn is_on_default_network(&self) -> bool {
-        self.network == default_network()
-    }
-}
-
-fn default_network() -> String {
-    NetworkKey::Default.to_string()
-}
-
-/// One address of the host in the network.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ExposedState {
-    /// Address and prefix length.
-    pub cidr: String,
-    /// Whether traffic between it and the outside is masqueraded.
-    pub masquerade: bool,
-    /// Whether containers have it as their way to the outside.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub gateway: bool,
-}
-
 impl State {
     /// The state of a peer that never ran before.
     pub(crate) fn new(identity: &Identity) -> Self {
@@ -321,11 +178,56 @@ impl State {
         cidrs.flatten().map(Cidr::addr)
     }
 
-    /// The Kubernetes node of each peer.
-    pub(crate) fn nodes_of_peers(&self) -> BTreeMap<PeerName, String> {
-        let nodes = self.kubernetes_nodes.iter();
-        let nodes = nodes.filter_map(|(peer, node)| Some((peer.parse().ok()?, node.clone())));
-        nodes.collect()
+    /// The sections that the peer replaces together.
+    pub(crate) fn sections(&self) -> Sections {
+        let state = self.clone();
+        Sections {
+            generation: state.generation,
+            stopped_cleanly: state.stopped_cleanly,
+            targets: state.targets,
+            exposed: state.exposed,
+            bindings: state.bindings,
+            networks: state.networks,
+            passwords: state.passwords,
+            objects: [
+                (Kind::Policy, state.policies),
+                (Kind::Gateway, state.gateways),
+                (Kind::Service, state.services),
+            ]
+            .into(),
+            operator_labels: state.operator_labels,
+            engine_labels: state.engine_labels,
+            attachments: state.attachments,
+            suspended_names: state.suspended_names,
+            kubernetes_nodes: state.kubernetes_nodes,
+        }
+    }
+
+    /// Replaces those sections.
+    fn set_sections(&mut self, sections: Sections) {
+        let objects;
+        Sections {
+            generation: self.generation,
+            stopped_cleanly: self.stopped_cleanly,
+            targets: self.targets,
+            exposed: self.exposed,
+            bindings: self.bindings,
+            networks: self.networks,
+            passwords: self.passwords,
+            objects,
+            operator_labels: self.operator_labels,
+            engine_labels: self.engine_labels,
+            attachments: self.attachments,
+            suspended_names: self.suspended_names,
+            kubernetes_nodes: self.kubernetes_nodes,
+        } = sections;
+        for (kind, saved) in objects {
+            match kind {
+                Kind::Policy => self.policies = saved,
+                Kind::Gateway => self.gateways = saved,
+                Kind::Service => self.services = saved,
+            }
+        }
     }
 
     /// Puts all pools into the form that the router writes.
@@ -390,26 +292,6 @@ pub(crate) enum RingError {
     },
 }
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// A key of 32 bytes; `None` if the text is anything else.
-pub(crate) fn unhex_key(text: &str) -> Option<Zeroizing<[u8; 32]>> {
-    let key = Zeroizing::new(unhex(text)?);
-    key.as_slice().try_into().ok().map(Zeroizing::new)
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u8>> = text
-        .chars()
-        .map(|c| c.to_digit(16).and_then(|d| u8::try_from(d).ok()))
-        .collect();
-    let pairs = digits.as_deref()?.chunks_exact(2);
-    let is_whole = pairs.remainder().is_empty();
-    is_whole.then(|| pairs.map(|pair| (pair[0] << 4) | pair[1]).collect())
-}
-
 #[cfg(test)]
 mod tests {
     use rand_core::SeedableRng;
@@ -426,7 +308,7 @@ mod tests {
             addr: "10.32.0.1".parse().unwrap(),
         });
         state.bindings.push(BindingState {
-            network: default_network(),
+            network: weft_wire::NetworkKey::Default.to_string(),
             container: "c1".to_owned(),
             mac: "02:00:00:00:00:01".to_owned(),
             port: "weftpl1".to_owned(),

@@ -2,9 +2,8 @@
 //!
 //! Fields that are not known are skipped, so that a newer version may add some.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -80,20 +79,36 @@ pub struct PasswordEntry {
 }
 
 /// A revision of an object, as stored and published.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Revision {
-    /// When it was applied or removed, Unix seconds; never earlier than the revision before.
+    /// When it was applied or removed, Unix seconds; later than the revision before.
     pub since: u64,
     /// The object; none once it is removed.
     pub manifest: Option<Arc<str>>,
+    /// The times of the revisions that it follows, the latest first, and 0 for the time before the object existed. At most
+    /// [`Revision::MAX_AFTER`]; none if they are not known.
+    pub after: Vec<u64>,
 }
 
 impl Revision {
-    /// Tells revisions of one object apart.
-    pub(crate) fn digest(&self) -> u64 {
-        BuildHasherDefault::<DefaultHasher>::default().hash_one(self)
+    /// How many earlier revisions one names.
+    pub const MAX_AFTER: usize = 8;
+
+    /// What revisions of one object are ordered by. Release 0.2.0 and the state file drop [`Revision::after`], so it has no
+    /// part in that.
+    pub fn version(&self) -> (u64, Option<&str>) {
+        (self.since, self.manifest.as_deref())
+    }
+
+    /// Whether it is certain that this revision was made without knowing the one of that time.
+    pub fn overlooks(&self, since: u64) -> bool {
+        !self.after.contains(&since) && self.after.last().is_some_and(|first| *first < since)
     }
 }
+
+/// The keys of labels that a peer asks for.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WantedLabels(pub BTreeSet<String>);
 
 /// What a peer publishes about one of its containers, if policies need it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -310,10 +325,13 @@ impl PasswordEntry {
 impl fmt::Display for Revision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "since={}", self.since)?;
-        match &self.manifest {
-            Some(manifest) => write!(f, " manifest={}", escape(manifest)),
-            None => Ok(()),
+        if let Some(manifest) = &self.manifest {
+            write!(f, " manifest={}", escape(manifest))?;
         }
+        if !self.after.is_empty() {
+            f.write_str(" after=")?;
+        }
+        write_list(f, &self.after)
     }
 }
 
@@ -322,7 +340,25 @@ impl Revision {
         Ok(Self {
             manifest: optional(fields, "manifest", text)?.map(Arc::from),
             since: parsed(fields, "since")?,
+            after: parse_list(fields, "after", Self::MAX_AFTER).unwrap_or_default(),
         })
+    }
+}
+
+impl fmt::Display for WantedLabels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("keys=")?;
+        write_list(f, &self.0.iter().map(|key| escape(key)).collect::<Vec<_>>())
+    }
+}
+
+impl WantedLabels {
+    pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
+        let keys = required(fields, "keys")?
+            .split(',')
+            .filter(|key| !key.is_empty());
+        let keys: Option<_> = keys.map(unescape).collect();
+        keys.map(Self).ok_or(ParseEntryError::Field("keys"))
     }
 }
 

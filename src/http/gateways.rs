@@ -5,38 +5,41 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::routing::{delete, get};
 use axum::{Json, Router};
-use tokio::time::{Instant, sleep};
-use weft_api::{Cidr, ContainerId, gateway as api, routes};
+use tokio::time::sleep;
+use weft_api::{ContainerId, gateway as api, routes};
 use weft_desired::gateway::{Gateway, GatewayError, check};
+use weft_gossip::Kind;
+use weft_peer::{Failure, GatewayState, GatewayView, Peer};
 
-use super::inner_addresses::inner_address;
-use super::{Answer, Body, Node, Segment, ask};
-use crate::event::{Failure, GatewayState, GatewayView, Request};
-use crate::node::gateway_holder;
+use super::{Body, Reply, Segment, addresses, command};
+use crate::daemon::Handle;
 
-pub(super) fn routes() -> Router<Node> {
-    let remove = ask(|Segment(name), reply| Request::RemoveGateway(name, reply));
+/// How long to wait until a host carries a new gateway.
+const CARRY_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long the gateway's host needs to add a new container to its rules. It does not report that.
+const RULES_DELAY: Duration = Duration::from_millis(300);
+
+pub(super) fn routes() -> Router<Handle> {
+    let remove =
+        command(|peer, Segment::<String>(name), now| peer.remove(Kind::Gateway, &name, now));
     Router::new()
-        .route(routes::GATEWAYS, get(gateways).put(apply))
+        .route(routes::GATEWAYS, get(list).put(apply))
         .route(routes::GATEWAY, delete(remove))
         .route(routes::GATEWAY_ROUTES, get(container_routes))
 }
 
-async fn gateways(State(node): State<Node>) -> Answer<Json<api::Gateways>> {
-    let gateways = infos(&node).await?;
-    Ok(Json(api::Gateways { gateways }))
-}
-
-/// All gateways and their users, computed outside the node's loop.
-async fn infos(node: &Node) -> Answer<Vec<api::GatewayInfo>> {
-    let look = |view: &GatewayView| view.gateways.iter().map(|one| info(one, view)).collect();
-    node.examine(Request::Gateways, look).await
+async fn list(State(daemon): State<Handle>) -> Reply<Json<api::Gateways>> {
+    let all = |view: &GatewayView| view.gateways.iter().map(|one| info(one, view)).collect();
+    Ok(Json(api::Gateways {
+        gateways: daemon.examine(Peer::gateway_view, all).await?,
+    }))
 }
 
 fn info(state: &GatewayState, view: &GatewayView) -> api::GatewayInfo {
     let users = view.containers.iter().filter_map(|container| {
-        let labels = container.labels.as_ref()?;
-        state.gateway.user(labels, &container.addresses)
+        state
+            .gateway
+            .user(container.labels.as_ref()?, &container.addresses)
     });
     api::GatewayInfo {
         gateway: state.gateway.spec().clone(),
@@ -48,39 +51,39 @@ fn info(state: &GatewayState, view: &GatewayView) -> api::GatewayInfo {
 }
 
 async fn apply(
-    State(node): State<Node>,
+    State(daemon): State<Handle>,
     Body(mut spec): Body<api::Gateway>,
-) -> Answer<Json<api::GatewayInfo>> {
+) -> Reply<Json<api::GatewayInfo>> {
     check(&spec).map_err(refusal)?;
-    spec.inner = Some(address_of(&node, &spec).await?);
-    let name = spec.name.clone();
+    let [name, looked_up, awaited] = [(); 3].map(|()| spec.name.clone());
+    let before = daemon
+        .query(move |peer| {
+            peer.object::<Gateway>(&looked_up)
+                .map(|before| before.inner())
+        })
+        .await?;
+    let is_ipv4 = spec.to.iter().any(|to| to.addr().is_ipv4());
+    spec.inner = Some(
+        addresses::of_object(&daemon, (Kind::Gateway, &name), spec.inner, before, is_ipv4).await?,
+    );
     let gateway = Gateway::new(spec).map_err(refusal)?;
-    node.ask(|reply| Request::ApplyGateway(gateway, reply))
+    daemon
+        .command(|peer, now| peer.apply_gateway(gateway, now))
         .await?;
     // Wait, so that the caller gets the outcome and not just an acknowledgement.
-    let deadline = Instant::now() + CARRY_TIMEOUT;
-    loop {
-        let found = find(&node, &name).await?;
-        let found = found.ok_or_else(|| Failure::missing("it was removed meanwhile"))?;
-        if found.carrier.is_some() || Instant::now() >= deadline {
-            return Ok(Json(found));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-async fn find(node: &Node, name: &str) -> Answer<Option<api::GatewayInfo>> {
-    let mut infos = infos(node).await?.into_iter();
-    Ok(infos.find(|info| info.gateway.name == name))
-}
-
-/// The requested address, that of the gateway being replaced, or a new one.
-async fn address_of(node: &Node, spec: &api::Gateway) -> Answer<Cidr> {
-    let before = find(node, &spec.name).await?;
-    let before = before.and_then(|info| info.gateway.inner);
-    let is_ipv4 = spec.to.iter().any(|to| to.addr().is_ipv4());
-    let holder = gateway_holder(&spec.name).map_err(Failure::bad)?;
-    inner_address(node, holder, spec.inner, before, is_ipv4).await
+    daemon
+        .until(CARRY_TIMEOUT, move |peer| peer.carrier(&awaited).is_some())
+        .await?;
+    let find = move |view: &GatewayView| {
+        view.gateways
+            .iter()
+            .find(|one| one.gateway.spec().name == name)
+            .map(|one| info(one, view))
+    };
+    let found = daemon.examine(Peer::gateway_view, find).await?;
+    Ok(Json(found.ok_or_else(|| {
+        Failure::missing("it was removed meanwhile")
+    })?))
 }
 
 fn refusal(error: GatewayError) -> Failure {
@@ -92,19 +95,14 @@ fn refusal(error: GatewayError) -> Failure {
 
 /// The caller is about to let the container send, so the active gateway host must know of it by then.
 async fn container_routes(
-    State(node): State<Node>,
+    State(daemon): State<Handle>,
     Segment(container): Segment<ContainerId>,
-) -> Answer<Json<api::GatewayRoutes>> {
-    let ask = |reply| Request::GatewayRoutes(container, reply);
-    let found = node.ask(ask).await?;
+) -> Reply<Json<api::GatewayRoutes>> {
+    let found = daemon
+        .query(move |peer| peer.gateway_routes(&container))
+        .await?;
     if !found.routes.is_empty() {
         sleep(RULES_DELAY).await;
     }
     Ok(Json(found))
 }
-
-/// How long to wait until a host carries a new gateway.
-const CARRY_TIMEOUT: Duration = Duration::from_secs(6);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the gateway's host needs to add a new container to its rules.
-const RULES_DELAY: Duration = Duration::from_millis(300);

@@ -8,19 +8,19 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use serde_json::Value;
-use tokio::sync::mpsc;
 use weft_api::Report;
 use weft_cli::{Paint, status, weave, weave_name};
+use weft_peer::Failure;
 
-use super::{Answer, Node, metrics};
-use crate::event::{Failure, Input, Request};
+use super::{Refusal, Reply, metrics};
+use crate::daemon::Handle;
 
 /// All routes of this port.
-pub(crate) fn pages(inputs: mpsc::Sender<Input>) -> Router {
+pub(crate) fn pages(daemon: Handle) -> Router {
     let text = |of: fn(&Report) -> Option<String>| {
-        get(move |State(node): State<Node>| async move {
-            let report = node.ask(Request::Report).await?;
-            of(&report).ok_or_else(|| Failure::missing("that part is switched off"))
+        get(move |State(daemon): State<Handle>| async move {
+            let report = super::report(&daemon).await?;
+            of(&report).ok_or_else(|| Refusal(Failure::missing("that part is switched off")))
         })
     };
     Router::new()
@@ -42,14 +42,16 @@ pub(crate) fn pages(inputs: mpsc::Sender<Input>) -> Router {
         )
         .route("/ip/{container}", get(addresses))
         .fallback(async || {
-            Failure::missing("this port is read-only")
-                .hint("use the commands, such as `weave connect`, or weft's own socket")
+            Refusal(
+                Failure::missing("this port is read-only")
+                    .hint("use the commands, such as `weave connect`, or weft's own socket"),
+            )
         })
-        .with_state(Node::new(inputs))
+        .with_state(daemon)
 }
 
-async fn part(State(node): State<Node>, Path(part): Path<String>) -> Answer<String> {
-    let report = node.ask(Request::Report).await?;
+async fn part(State(daemon): State<Handle>, Path(part): Path<String>) -> Reply<String> {
+    let report = super::report(&daemon).await?;
     let router = &report.router;
     match part.as_str() {
         "targets" => Ok(status::targets(&router.targets)),
@@ -57,18 +59,18 @@ async fn part(State(node): State<Node>, Path(part): Path<String>) -> Answer<Stri
         "peers" => Ok(status::peers(&router.peers, Paint::Plain)),
         "dns" => Ok(report.dns.as_ref().map(status::names).unwrap_or_default()),
         "ipam" => Ok(status::pools(&report, Paint::Plain)),
-        other => Err(Failure::missing(format!("the status has no part {other}"))),
+        other => Err(Failure::missing(format!("the status has no part {other}")).into()),
     }
 }
 
-async fn report(State(node): State<Node>) -> Answer<Json<Value>> {
-    let report = node.ask(Request::Report).await?;
+async fn report(State(daemon): State<Handle>) -> Reply<Json<Value>> {
+    let report = super::report(&daemon).await?;
     Ok(Json(weave::report(&report)))
 }
 
 /// A container's addresses, separated by spaces.
-async fn addresses(State(node): State<Node>, Path(container): Path<String>) -> Answer<Response> {
-    let report = node.ask(Request::Report).await?;
+async fn addresses(State(daemon): State<Handle>, Path(container): Path<String>) -> Reply<Response> {
+    let report = super::report(&daemon).await?;
     let id = weave_name::holder(&container);
     let held = report
         .holders()

@@ -1,14 +1,15 @@
 //! The resolver: DNS sockets around `weft_dns::answer`, and forwarding to upstream servers.
 //!
-//! Container names are answered from a copy of the name table that the node replaces; other queries and their replies
+//! Container names are answered from a copy of the name table that the event loop replaces; other queries and their replies
 //! are relayed unchanged. No client can stop the service or starve others: outstanding work is limited in total and per
 //! client, and stalled clients are disconnected.
 //!
-//! The resolver has its own thread, so a flood of queries does not delay the node, and the node does not delay queries.
+//! The resolver has its own thread, so a flood of queries does not delay the event loop, and the event loop does not delay queries.
 //!
 //! `listeners` decides where to listen, `service` serves queries, `upstream` queries the upstream servers,
 //! `quota` enforces the limits, and `address_networks` picks the addresses that a client can reach.
 
+pub(crate) mod address;
 mod address_networks;
 mod listeners;
 mod outcome;
@@ -110,8 +111,9 @@ impl Resolver {
         })
     }
 
-    /// Sets the bridges from which the resolver is reachable. Takes effect asynchronously; failures are retried.
-    pub(crate) fn set_reach(&self, reach: Reach) {
+    /// Sets the bridges from which the resolver is reachable. Takes effect asynchronously; failures are retried. Returns
+    /// whether they are other than before.
+    pub(crate) fn set_reach(&self, reach: Reach) -> bool {
         self.plan.send_if_modified(|plan| {
             let changed = plan.reach != reach;
             if changed {
@@ -119,7 +121,7 @@ impl Resolver {
                 plan.reach = reach;
             }
             changed
-        });
+        })
     }
 
     /// Whether the resolver has processed the latest plan, or has ended.
@@ -129,12 +131,17 @@ impl Resolver {
     }
 
     /// Waits briefly until the latest plan has been applied or attempted.
-    pub(crate) async fn reached(&self) {
+    pub(crate) fn reached(&self) -> impl Future<Output = ()> + use<> {
         let number = self.plan.borrow().number;
         let mut found = self.found.clone();
-        let done = found.wait_for(|found| found.number >= number);
-        // The node has other things to do than to wait for names.
-        let _ = timeout(LISTEN_TIMEOUT, done).await;
+        async move {
+            // Names are not worth a longer wait.
+            let _ = timeout(
+                LISTEN_TIMEOUT,
+                found.wait_for(|found| found.number >= number),
+            )
+            .await;
+        }
     }
 
     /// Stops the service and waits briefly for it to shut down.
@@ -145,6 +152,11 @@ impl Resolver {
         drop(plan);
         let ended = async { while found.changed().await.is_ok() {} };
         let _ = timeout(LISTEN_TIMEOUT, ended).await;
+    }
+
+    /// Replaces the names that it answers from.
+    pub(crate) fn set_names(&self, names: NameTable) {
+        self.service.table.store(Arc::new(names));
     }
 
     /// Updates the data used to answer with addresses in the client's network.
@@ -227,7 +239,7 @@ fn is_link_local(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V4(ip) if ip.is_link_local())
 }
 
-/// How long the node waits until the resolver listens on a new bridge, or has ended.
+/// How long the event loop waits until the resolver listens on a new bridge, or has ended.
 const LISTEN_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ use super::{DnsConfig, StartError};
 
 /// What all tasks share.
 pub(super) struct Service {
-    table: Arc<ArcSwap<NameTable>>,
+    pub(super) table: Arc<ArcSwap<NameTable>>,
     /// In which networks the addresses of names are.
     pub(super) address_networks: ArcSwap<AddressNetworks>,
     /// The clients that are in a Compose project, or may be.

@@ -40,6 +40,8 @@ pub struct HostFilter {
     pub bridges: BTreeSet<String>,
     /// Whether containers have IPv6 addresses.
     pub has_ipv6: bool,
+    /// Whether pods depend on the packet filter seeing bridged frames, as they do for Kubernetes Services.
+    pub needs_bridge_netfilter: bool,
     /// Set while the host has addresses in the default network, or may carry a gateway.
     pub exposed: Option<Exposed>,
 }
@@ -134,6 +136,7 @@ pub struct Containers {
     /// Their interfaces, by the names of the host's ends. One that is deleted while it is listed here is made again.
     pub ports: BTreeMap<String, ContainerPort>,
     /// The services, for the containers of the default network; `None` if there never was one, so that none has a table.
+    /// A new container has its table when the part is applied; a change that takes seconds may reach the others later.
     pub services: Option<ServiceRules>,
 }
 

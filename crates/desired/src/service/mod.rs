@@ -14,7 +14,7 @@ mod object;
 pub mod rules;
 mod table;
 
-pub use backends::{Candidates, overshadowed};
+pub use backends::{balance, overshadowed};
 pub use object::{Service, ServiceError, check};
 pub use rules::{Balanced, LIST_COMMAND, Parts, marks, rules};
 pub use table::{Builder, TABLE};

@@ -32,7 +32,7 @@ pub use names::DockerNames;
 pub(crate) use names::{NameSources, aliases_at, is_made_up, project_service};
 
 /// The id prefix for interfaces on Docker's networks, and for their names.
-pub const ENDPOINT_PREFIX: &str = "docker-endpoint:";
+pub const ENDPOINT_PREFIX: &str = weft_api::types::ENDPOINT_PREFIX;
 
 /// A Docker daemon on this host.
 #[derive(Debug)]

@@ -1,3 +1,559 @@
-//! The objects that all peers agree on.
+//! The store of all that peers agree on without a leader: policies, gateways, services and passwords.
+//!
+//! ```text
+//!   command ──▶ staged ──▶ on the disk ──▶ in force ──▶ gossip ──▶ in force on other peers ──▶ on their disks
+//!                 └─ the write fails: nothing has changed
+//! ```
+//!
+//! A kind of object implements [`Object`] and has a line in [`Objects::new`]. The store does the rest: limits and tombstones
+//! (`set`), who publishes what (`publishers`), and saving. Passwords go the same way, but merge by rules of their own.
 
-pub mod candidacy;
+pub(crate) mod addresses;
+mod gateway;
+pub(crate) mod password;
+mod policy;
+mod publishers;
+pub(crate) mod service;
+mod set;
+
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tracing::{info, warn};
+use weft_api::Cidr;
+use weft_desired::gateway::Gateway;
+use weft_desired::policy::Policy;
+use weft_desired::service::Service;
+use weft_gossip::{Entry, Kind, Revision, Topic};
+use weft_wire::PeerName;
+
+use self::password::{PasswordEdit, Passwords};
+use self::publishers::Publishers;
+use self::set::{Merged, Set, Stored};
+use crate::mesh::Mesh;
+use crate::state::{History, Sections, SharedState, State};
+use crate::time::horizon;
+use crate::{Failure, Now, Ticket};
+
+/// How long a command waits for a write that does not end; callers give up after ten seconds.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
+/// How many objects are named in warnings of one kind.
+const MAX_WARNINGS: usize = 8;
+
+/// A kind of object that all peers agree on.
+pub trait Object: Any + Send + Sync + Sized {
+    /// The prefix of its gossip keys.
+    const KIND: Kind;
+    /// The most objects, tombstones included.
+    const MAX: usize;
+
+    /// The object's name.
+    fn id(&self) -> String;
+
+    /// The whole object, as text that [`Object::decode`] reads.
+    fn encode(&self) -> String;
+
+    /// Reads a manifest; `None` for one of a later release.
+    fn decode(manifest: &str) -> Option<Self>;
+
+    /// The id that a text stands for, if any.
+    fn canonical_id(text: &str) -> Option<String> {
+        Some(text.to_owned())
+    }
+
+    /// The addresses that it has in the network, which no container may get.
+    fn addresses(&self) -> Vec<Cidr> {
+        Vec::new()
+    }
+}
+
+/// All objects, and the commands that are about to change some.
+#[derive(Debug)]
+pub(crate) struct Objects {
+    /// In the order of [`Kind::ALL`].
+    sets: [Set; Kind::ALL.len()],
+    publishers: BTreeMap<Kind, Publishers>,
+    pub(crate) passwords: Passwords,
+    staged: Vec<Transaction>,
+    /// The last revision made on this host of each object, by kind and id.
+    own: BTreeMap<String, BTreeMap<String, SharedState>>,
+    /// Objects whose change on this host has lost to one made elsewhere at the same time.
+    overruled: BTreeSet<(Kind, String)>,
+    /// Objects of which it is to be decided again whether this peer publishes them.
+    unpublished: BTreeSet<(Kind, String)>,
+    has_changed: bool,
+}
+
+/// What a command changes, all or nothing.
+#[derive(Debug)]
+pub(crate) enum Edit {
+    Revisions(Kind, Vec<(String, Revision)>),
+    Password(PasswordEdit),
+}
+
+#[derive(Debug)]
+struct Transaction {
+    /// `None` once its caller has been told that the disk does not answer.
+    ticket: Option<Ticket>,
+    edit: Edit,
+    deadline: Instant,
+    /// Whether the write that is under way has it.
+    is_submitted: bool,
+}
+
+/// How a staged command has ended: with the kind that it changed, which is `None` for passwords.
+pub(crate) type Committed = (Ticket, Result<Option<Kind>, Failure>);
+
+impl Objects {
+    /// Restores the objects of the last run.
+    pub(crate) fn new(state: &State, passwords: Passwords) -> Self {
+        let mut objects = Self {
+            sets: [
+                Set::of::<Policy>(),
+                Set::of::<Gateway>(),
+                Set::of::<Service>(),
+            ],
+            publishers: BTreeMap::new(),
+            passwords,
+            staged: Vec::new(),
+            own: state.history.changes.clone(),
+            overruled: BTreeSet::new(),
+            unpublished: BTreeSet::new(),
+            has_changed: false,
+        };
+        for (kind, saved) in &state.sections.objects {
+            objects.sets[*kind as usize].load(saved);
+        }
+        objects.touch_all();
+        objects
+    }
+
+    fn set(&self, kind: Kind) -> &Set {
+        &self.sets[kind as usize]
+    }
+
+    /// The objects of a kind in the order of their ids, each with the time when it was applied, in Unix seconds.
+    pub(crate) fn dated<T: Object>(&self) -> impl Iterator<Item = (Arc<T>, u64)> {
+        self.set(T::KIND)
+            .iter()
+            .filter_map(|(_, stored)| Some((downcast(stored)?, stored.revision.since)))
+    }
+
+    /// The objects of a kind, in the order of their ids.
+    pub(crate) fn all<T: Object>(&self) -> impl Iterator<Item = Arc<T>> {
+        self.dated().map(|(object, _)| object)
+    }
+
+    pub(crate) fn get<T: Object>(&self, id: &str) -> Option<Arc<T>> {
+        downcast(self.set(T::KIND).get(id)?)
+    }
+
+    /// Whether there is or was an object of this kind.
+    pub(crate) fn ever_had(&self, kind: Kind) -> bool {
+        self.set(kind).iter().next().is_some()
+    }
+
+    /// All revisions in force, tombstones included.
+    pub(crate) fn revisions(&self) -> impl Iterator<Item = (Kind, &String, &Revision)> {
+        self.stored()
+            .map(|(kind, id, stored)| (kind, id, &stored.revision))
+    }
+
+    fn stored(&self) -> impl Iterator<Item = (Kind, &String, &Stored)> {
+        self.sets
+            .iter()
+            .flat_map(|set| set.iter().map(|(id, stored)| (set.kind, id, stored)))
+    }
+
+    /// The addresses of all objects, each with the id under which it is held.
+    fn addresses(&self) -> impl Iterator<Item = (String, Cidr)> {
+        self.stored().flat_map(|(kind, id, stored)| {
+            let all = stored.object.iter().flat_map(|object| &object.addresses);
+            all.map(move |cidr| (addresses::holder(kind, id), *cidr))
+        })
+    }
+
+    /// What applying these objects would change.
+    pub(crate) fn apply<T: Object>(&self, objects: &[T], now: Now) -> Result<Edit, Failure> {
+        let mut set = self.with_staged(T::KIND);
+        let mut revisions = Vec::new();
+        for object in objects {
+            let id = object.id();
+            let revision = set.revise(&id, Some(object.encode()), now.unix_seconds());
+            let revision = revision.map_err(|error| Failure::bad(format!("{id}: {error}")))?;
+            // What another command has staged may yet fail, so this one brings it along.
+            let is_staged =
+                || set.get(&id).map(Stored::saved) != self.set(T::KIND).get(&id).map(Stored::saved);
+            let staged = || {
+                set.get(&id)
+                    .filter(|_| is_staged())
+                    .map(|stored| stored.revision.clone())
+            };
+            if let Some(revision) = revision.or_else(staged) {
+                set.merge(&id, revision.clone());
+                revisions.push((id, revision));
+            }
+        }
+        Ok(Edit::Revisions(T::KIND, revisions))
+    }
+
+    /// What removing an object would change.
+    pub(crate) fn remove(&self, kind: Kind, id: &str, now: Now) -> Result<Edit, Failure> {
+        let set = self.with_staged(kind);
+        let known = (set.canonical_id)(id).filter(|id| set.knows(id));
+        let removal = known.and_then(|id| {
+            let is_tombstone = set.get(&id).is_some_and(|stored| stored.object.is_none());
+            let exists = !is_tombstone || set.undecodable().any(|other| *other == id);
+            let revision = set
+                .revise(&id, None, now.unix_seconds())
+                .ok()?
+                .filter(|_| exists)?;
+            Some((id, revision))
+        });
+        let removal = removal.ok_or_else(|| {
+            let list = format!("weft {kind} list");
+            Failure::missing(format!("there is no {kind} {id}"))
+                .hint(format!("`{list}` lists the existing ones"))
+        })?;
+        Ok(Edit::Revisions(kind, vec![removal]))
+    }
+
+    /// A set as it will be once all staged commands are in force.
+    fn with_staged(&self, kind: Kind) -> Set {
+        let mut set = self.set(kind).clone();
+        for (id, revision) in self.staged_revisions(kind) {
+            set.merge(id, revision.clone());
+        }
+        set
+    }
+
+    fn staged_revisions(&self, kind: Kind) -> impl Iterator<Item = &(String, Revision)> {
+        self.staged
+            .iter()
+            .flat_map(move |transaction| match &transaction.edit {
+                Edit::Revisions(of, revisions) if *of == kind => revisions.as_slice(),
+                Edit::Revisions(..) | Edit::Password(_) => &[],
+            })
+    }
+
+    /// Applying an object again is how an operator confirms the revision that has won.
+    pub(crate) fn acknowledge(&mut self, kind: Kind, id: String) {
+        self.overruled.remove(&(kind, id));
+    }
+
+    /// Puts an edit into the next write. It comes into force only if that succeeds.
+    pub(crate) fn stage(&mut self, ticket: Ticket, edit: Edit, now: Now) {
+        self.staged.push(Transaction {
+            ticket: Some(ticket),
+            edit,
+            deadline: now.instant + COMMIT_TIMEOUT,
+            is_submitted: false,
+        });
+    }
+
+    /// Fills in what is to be saved, staged edits included, and returns the history.
+    pub(crate) fn save(&self, sections: &mut Sections) -> History {
+        let mut changes = self.own.clone();
+        for kind in Kind::ALL {
+            let mut staged = self.staged_revisions(kind).peekable();
+            let saved = if staged.peek().is_some() {
+                self.with_staged(kind).saved()
+            } else {
+                self.set(kind).saved()
+            };
+            for (id, revision) in staged {
+                changes
+                    .entry(kind.label().to_owned())
+                    .or_default()
+                    .insert(id.clone(), set::saved(revision));
+            }
+            sections.objects.insert(kind, saved);
+        }
+        let mut passwords = self.passwords.clone();
+        for transaction in &self.staged {
+            if let Edit::Password(edit) = &transaction.edit {
+                // One that has become impossible fails when it is committed.
+                let _ = edit.apply(&mut passwords);
+            }
+        }
+        sections.passwords = passwords.shared();
+        History {
+            passwords: passwords.history().clone(),
+            changes,
+        }
+    }
+
+    /// A write has begun, with all that is staged.
+    pub(crate) fn handle_submitted(&mut self) {
+        for transaction in &mut self.staged {
+            transaction.is_submitted = true;
+        }
+    }
+
+    /// A write has ended: puts its edits into force, or drops them with the `outcome`'s failure.
+    pub(crate) fn handle_saved(&mut self, outcome: &Result<(), Failure>) -> Vec<Committed> {
+        let (written, staged) = self
+            .staged
+            .drain(..)
+            .partition(|transaction| transaction.is_submitted);
+        self.staged = staged;
+        let finish = |transaction: Transaction| {
+            let result = outcome.clone().and_then(|()| self.commit(transaction.edit));
+            Some((transaction.ticket?, result))
+        };
+        Vec::into_iter(written).filter_map(finish).collect()
+    }
+
+    fn commit(&mut self, edit: Edit) -> Result<Option<Kind>, Failure> {
+        let (kind, revisions) = match edit {
+            Edit::Revisions(kind, revisions) => (kind, revisions),
+            Edit::Password(edit) => return edit.commit(&mut self.passwords).map(|()| None),
+        };
+        let set = &mut self.sets[kind as usize];
+        let own = self.own.entry(kind.label().to_owned()).or_default();
+        for (id, revision) in revisions {
+            info!(%kind, id, "{}", if revision.manifest.is_some() { "applied" } else { "removed" });
+            own.insert(id.clone(), set::saved(&revision));
+            set.merge(&id, revision.clone());
+            if set
+                .get(&id)
+                .is_some_and(|stored| stored.revision.version() > revision.version())
+            {
+                warn!("{}", overruled(kind, &id));
+                self.overruled.insert((kind, id.clone()));
+            }
+            self.unpublished.insert((kind, id));
+        }
+        own.retain(|id, _| set.knows(id));
+        self.has_changed = true;
+        Ok(Some(kind))
+    }
+
+    /// Fails the commands that have waited too long for the disk.
+    pub(crate) fn handle_timeout(&mut self, now: Now) -> Vec<Committed> {
+        let mut failed = Vec::new();
+        self.staged.retain_mut(|transaction| {
+            let Some(ticket) = transaction
+                .ticket
+                .take_if(|_| transaction.deadline <= now.instant)
+            else {
+                return true;
+            };
+            let outcome = if transaction.is_submitted {
+                "the change is not in force yet, and will be if the disk completes its write"
+            } else {
+                "nothing was changed"
+            };
+            let error = format!(
+                "the state's disk has not answered for {} s; {outcome}",
+                COMMIT_TIMEOUT.as_secs()
+            );
+            failed.push((
+                ticket,
+                Err(Failure::unavailable(error).hint("run the command on another host")),
+            ));
+            transaction.is_submitted
+        });
+        failed
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.staged
+            .iter()
+            .filter(|transaction| transaction.ticket.is_some())
+            .map(|transaction| transaction.deadline)
+            .min()
+    }
+
+    /// Another peer publishes a revision.
+    pub(crate) fn handle_published(
+        &mut self,
+        peer: PeerName,
+        kind: Kind,
+        id: String,
+        revision: Revision,
+        now: Now,
+    ) {
+        let set = &mut self.sets[kind as usize];
+        if revision.since > horizon(now.unix_seconds())
+            || (set.canonical_id)(&id).as_ref() != Some(&id)
+        {
+            return;
+        }
+        self.publishers
+            .entry(kind)
+            .or_default()
+            .insert(peer, &id, &revision, set.max());
+        let own = self.own.get(kind.label()).and_then(|own| own.get(&id));
+        let was_own = own.is_some() && set.get(&id).map(Stored::saved).as_ref() == own;
+        let merged = set.merge(&id, revision);
+        let key = (kind, id.clone());
+        match merged {
+            Merged::Ignored => {}
+            Merged::Undecodable => warn!(%peer, "{}", undecodable(kind, &id)),
+            Merged::Replaced => {
+                info!(%peer, %kind, id, "changed");
+                self.overruled.remove(&key);
+            }
+            Merged::Overruled => {
+                warn!(%peer, "{}", overruled(kind, &id));
+                self.overruled.extend(was_own.then(|| key.clone()));
+            }
+        }
+        self.has_changed |= merged != Merged::Ignored;
+        self.unpublished.insert(key);
+    }
+
+    /// Another peer has withdrawn an object.
+    pub(crate) fn handle_withdrawn(&mut self, peer: PeerName, kind: Kind, id: String) {
+        self.publishers.entry(kind).or_default().remove(peer, &id);
+        self.unpublished.insert((kind, id));
+    }
+
+    /// A peer is gone, and publishes nothing.
+    pub(crate) fn forget(&mut self, peer: PeerName) {
+        self.passwords.forget(peer);
+        for (kind, publishers) in &mut self.publishers {
+            self.unpublished
+                .extend(publishers.forget(peer).map(|id| (*kind, id)));
+        }
+    }
+
+    /// Whether any revision has changed since the last call.
+    pub(crate) fn take_change(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
+    /// Publishes the revisions that this peer has become responsible for, and withdraws the others.
+    pub(crate) fn publish(&mut self, mesh: &mut Mesh, now: Instant) {
+        for (kind, id) in std::mem::take(&mut self.unpublished) {
+            let publishers = self.publishers.get(&kind);
+            let is_ours = |stored: &&Stored| {
+                stored.is_confirmed()
+                    && publishers.is_none_or(|others| others.needs(mesh.name(), &id, stored.digest))
+            };
+            match self.set(kind).get(&id).filter(is_ours) {
+                Some(stored) => mesh.publish(Entry::Shared(kind, id, stored.revision.clone()), now),
+                None => mesh.withdraw(&Topic::Shared(kind, id), now),
+            }
+        }
+    }
+
+    /// Withdraws the tombstones that have been evicted.
+    pub(crate) fn withdraw_evicted(&self, mesh: &mut Mesh, now: Instant) {
+        let is_evicted = |topic: &Topic| matches!(topic, Topic::Shared(kind, id) if self.set(*kind).get(id).is_none());
+        mesh.withdraw_where(is_evicted, now);
+    }
+
+    fn touch_all(&mut self) {
+        let all: Vec<_> = self
+            .stored()
+            .map(|(kind, id, _)| (kind, id.clone()))
+            .collect();
+        self.unpublished.extend(all);
+        self.has_changed = true;
+    }
+
+    /// Makes all revisions provisional that were not made on this host.
+    pub(crate) fn distrust(&mut self) {
+        for set in &mut self.sets {
+            set.distrust(self.own.get(set.kind.label()));
+        }
+        self.touch_all();
+    }
+
+    /// Restores this host's changes that a provisional revision had replaced, and drops the remaining provisional ones.
+    /// Returns the kind and id of each object that is gone.
+    pub(crate) fn drop_provisional(&mut self) -> Vec<String> {
+        let mut dropped = Vec::new();
+        for set in &mut self.sets {
+            let kind = set.kind;
+            if let Some(own) = self.own.get(kind.label()) {
+                set.load(own);
+            }
+            dropped.extend(
+                set.drop_provisional()
+                    .iter()
+                    .map(|id| format!("{kind} {id}")),
+            );
+        }
+        self.touch_all();
+        dropped
+    }
+
+    pub(crate) fn has_provisional(&self) -> bool {
+        self.stored().any(|(.., stored)| !stored.is_confirmed())
+    }
+
+    /// How many revisions there are, without provisional ones.
+    pub(crate) fn count_confirmed(&self) -> usize {
+        self.stored()
+            .filter(|(.., stored)| stored.is_confirmed())
+            .count()
+    }
+
+    /// Adds all revisions to a checksum. A manifest's text is not the same on all hosts, but its JSON is.
+    pub(crate) fn hash(&self, hasher: &mut impl Hasher) {
+        for (kind, id, stored) in self.stored() {
+            let saved = stored.saved();
+            (
+                kind.label(),
+                id,
+                saved.since,
+                saved.manifest.map(|json| json.to_string()),
+            )
+                .hash(hasher);
+        }
+    }
+
+    /// Where this host's objects are not what their authors meant, or not those of other hosts.
+    pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<String> {
+        let lost = self.overruled.iter().map(|(kind, id)| overruled(*kind, id));
+        let unread = self
+            .sets
+            .iter()
+            .flat_map(|set| set.undecodable().map(|id| undecodable(set.kind, id)));
+        let foreign = self.publishers.iter().flat_map(|(kind, publishers)| {
+            let unknown = publishers.objects().filter(|(_, id)| !self.set(*kind).knows(id));
+            unknown.map(move |(peer, id)| {
+                format!(
+                    "{} has the {kind} {id}, for which there is no room here, or which was removed long ago: remove it there, or apply it again",
+                    mesh.nickname(peer)
+                )
+            })
+        });
+        lost.take(MAX_WARNINGS)
+            .chain(unread.take(MAX_WARNINGS))
+            .chain(foreign.take(MAX_WARNINGS))
+            .collect()
+    }
+}
+
+impl Edit {
+    /// Whether it changes nothing.
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(self, Self::Revisions(_, revisions) if revisions.is_empty())
+    }
+}
+
+fn downcast<T: Object>(stored: &Stored) -> Option<Arc<T>> {
+    stored.object.as_ref()?.value.clone().downcast().ok()
+}
+
+fn overruled(kind: Kind, id: &str) -> String {
+    format!(
+        "a change of the {kind} {id} is lost: it was also changed on a host that had not heard of it, and the later change counts. Apply the one that you want"
+    )
+}
+
+fn undecodable(kind: Kind, id: &str) -> String {
+    format!(
+        "the {kind} {id} was changed by a later release of weft and is not understood, so this host goes on without that change: upgrade it"
+    )
+}
+
+#[cfg(test)]
+mod tests;

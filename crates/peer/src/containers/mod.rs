@@ -1,0 +1,341 @@
+//! The containers of all hosts, with the labels and addresses by which objects select them.
+//!
+//! ```text
+//!   interfaces + labels ──▶ local containers ──▶ gossip, with the labels that something selects by
+//!   gossip ───────────────▶ remote containers
+//! ```
+//!
+//! A container is rebuilt only when it changes, and keeps its `Arc` otherwise, so that rules can be built incrementally.
+
+mod interfaces;
+mod labels;
+pub(crate) mod projects;
+mod restarts;
+mod selectors;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use weft_api::bypass::{Bypass, OTHER_NETWORKS_LABEL, OtherNetwork};
+use weft_api::policy::{FormerLabels, SetLabels};
+use weft_api::project::project_of;
+use weft_api::{ContainerId, types as api};
+use weft_desired::OtherLink;
+use weft_desired::policy::{Container, Direction, Labels};
+use weft_dns::{Client, Domain};
+use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
+use weft_router::networks::Networks;
+use weft_wire::PeerName;
+
+pub(crate) use self::interfaces::{Interface, Interfaces};
+use self::labels::KnownLabels;
+use self::projects::{Membership, Projects};
+pub(crate) use self::restarts::Restarts;
+pub(crate) use self::selectors::{Selectors, Wanted};
+use crate::Failure;
+use crate::mesh::Mesh;
+use crate::state::Sections;
+
+/// How many containers are named in warnings of one kind.
+const MAX_WARNINGS: usize = 8;
+
+/// Local and remote containers.
+#[derive(Debug)]
+pub(crate) struct Containers {
+    pub(crate) interfaces: Interfaces,
+    pub(crate) restarts: Restarts,
+    pub(crate) wanted: Wanted,
+    labels: KnownLabels,
+    projects: Projects,
+    /// The interfaces of local containers to networks that are not weft's, by the containers' ports.
+    other_links: BTreeMap<String, Vec<OtherLink>>,
+    /// One for each interface, by container id.
+    local: BTreeMap<String, Vec<Arc<Container>>>,
+    remote: BTreeMap<(PeerName, String), Arc<Container>>,
+    /// The local containers that have to be rebuilt for a reason other than their interfaces.
+    changed: BTreeSet<String>,
+}
+
+impl Containers {
+    /// Restores the containers of the last run. `ports` are those that exist, if that is known.
+    pub(crate) fn new(state: &Sections, ports: Option<&BTreeSet<String>>, now: Instant) -> Self {
+        Self {
+            interfaces: Interfaces::new(&state.bindings, ports),
+            restarts: Restarts::new(state),
+            wanted: Wanted::default(),
+            labels: KnownLabels::new(state, now),
+            projects: Projects::default(),
+            other_links: BTreeMap::new(),
+            local: BTreeMap::new(),
+            remote: BTreeMap::new(),
+            changed: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn save(&self, state: &mut Sections, selectors: &Selectors) {
+        state.bindings = self.interfaces.saved();
+        [state.operator_labels, state.engine_labels] = self.labels.saved(!selectors.is_empty());
+        self.restarts.save(state);
+    }
+
+    /// Registers an interface that a container has or is about to get.
+    pub(crate) fn bind(
+        &mut self,
+        mut new: api::Bind,
+        version: u64,
+        networks: &Networks,
+        mesh: &mut Mesh,
+        now: Instant,
+    ) -> Result<(), Failure> {
+        interfaces::check(&new)?;
+        if networks.number(&new.network).is_none() {
+            return Err(Failure::missing(format!(
+                "this host is not in the network {}",
+                new.network
+            )));
+        }
+        // Attached again under another id, a container keeps its port and its labels, and so its policies.
+        if let Some(former) = self.interfaces.renamed(&new) {
+            new.port.clone_from(&former.port);
+            self.labels
+                .inherit(&former.container, new.container.as_str(), now);
+        }
+        self.interfaces.add(new, version, networks, mesh, now)
+    }
+
+    /// Updates the labels of a local container; returns its previous operator labels.
+    pub(crate) fn set_labels(
+        &mut self,
+        container: &ContainerId,
+        labels: SetLabels,
+        now: Instant,
+    ) -> FormerLabels {
+        let operator = self.labels.of_operator(container.as_str());
+        if self.labels.set(container, labels, now) {
+            self.changed.insert(container.to_string());
+        }
+        FormerLabels { operator }
+    }
+
+    /// The labels of a local container; `None` while they are not known.
+    pub(crate) fn labels(&self, container: &str) -> Option<Labels> {
+        self.labels.of(container)
+    }
+
+    /// The labels that a local container's engine has reported.
+    pub(crate) fn engine_labels(&self, container: &str) -> Option<&Labels> {
+        self.labels.of_engine(container)
+    }
+
+    /// Forgets the labels of a container that holds no address, unless it has an interface.
+    pub(crate) fn forget_labels(&mut self, container: &str) {
+        if self.interfaces.of(container).next().is_none() {
+            self.labels.forget(container);
+        }
+    }
+
+    /// Forgets what is known of containers that are gone.
+    pub(crate) fn expire(&mut self, mesh: &mut Mesh, now: Instant) {
+        self.interfaces.expire(mesh, now);
+        let bound: BTreeSet<&str> = self
+            .interfaces
+            .iter()
+            .map(|interface| interface.container.as_str())
+            .collect();
+        self.labels
+            .retain(now, |id| bound.contains(id) || mesh.holds_address(id));
+        self.restarts.retain(|id, _| mesh.holds_address(id));
+    }
+
+    pub(crate) fn set_other_links(&mut self, links: BTreeMap<String, Vec<OtherLink>>) {
+        let changed = self
+            .interfaces
+            .iter()
+            .filter(|one| links.get(&one.port) != self.other_links.get(&one.port));
+        self.changed
+            .extend(changed.map(|interface| interface.container.clone()));
+        self.other_links = links;
+    }
+
+    /// Sets or removes a container that another peer publishes.
+    pub(crate) fn set_remote(&mut self, peer: PeerName, id: String, entry: Option<ContainerEntry>) {
+        match entry {
+            Some(ContainerEntry { labels, addresses }) => self.remote.insert(
+                (peer, id),
+                Arc::new(Container {
+                    labels: Some(labels),
+                    addresses,
+                    port: None,
+                }),
+            ),
+            None => self.remote.remove(&(peer, id)),
+        };
+    }
+
+    /// A peer is gone, and its containers with it.
+    pub(crate) fn forget(&mut self, peer: PeerName) {
+        self.remote.retain(|(of, _), _| *of != peer);
+    }
+
+    /// Rebuilds and publishes the local containers that have changed, and publishes `all` if the selectors have. Returns
+    /// whether any has changed.
+    pub(crate) fn publish(
+        &mut self,
+        selectors: &Selectors,
+        all: bool,
+        mesh: &mut Mesh,
+        now: Instant,
+    ) -> bool {
+        let mut ids = self.interfaces.take_changed();
+        ids.append(&mut self.changed);
+        let has_changed = !ids.is_empty();
+        for id in &ids {
+            let built: Vec<_> = self
+                .interfaces
+                .of(id)
+                .map(|interface| Arc::new(self.build(interface)))
+                .collect();
+            if built.is_empty() {
+                self.local.remove(id);
+            } else if self.local.get(id) != Some(&built) {
+                self.local.insert(id.clone(), built);
+            }
+        }
+        if all {
+            ids.extend(self.local.keys().cloned());
+        }
+        let filter = (!ids.is_empty())
+            .then(|| selectors.filter(&self.wanted))
+            .flatten();
+        for id in ids {
+            let entry =
+                filter
+                    .as_ref()
+                    .zip(self.local.get(&id))
+                    .and_then(|(filter, interfaces)| {
+                        let addresses = interfaces
+                            .iter()
+                            .flat_map(|one| one.addresses.iter().copied());
+                        Some(ContainerEntry {
+                            labels: filter.apply(interfaces.first()?.labels.as_ref()?),
+                            addresses: addresses.take(Binding::MAX_ADDRESSES).collect(),
+                        })
+                    });
+            match entry {
+                Some(entry) => mesh.publish(Entry::Container(id, entry), now),
+                None => mesh.withdraw(&Topic::Container(id), now),
+            }
+        }
+        has_changed
+    }
+
+    /// An interface as selectors see it, with the label for its container's other networks.
+    fn build(&self, interface: &Interface) -> Container {
+        let mut labels = self.labels.of(&interface.container);
+        if let Some(labels) = &mut labels {
+            // An image has no say in it.
+            labels.remove(OTHER_NETWORKS_LABEL);
+            if let Some(links) = self.other_links.get(&interface.port) {
+                let networks: Vec<_> = links
+                    .iter()
+                    .map(|link| OtherNetwork::new(link.network.clone(), link.address))
+                    .collect();
+                labels.insert(
+                    OTHER_NETWORKS_LABEL.to_owned(),
+                    serde_json::to_string(&networks).unwrap_or_default(),
+                );
+            }
+        }
+        Container {
+            labels,
+            addresses: interface.addresses.clone(),
+            port: Some(interface.port.clone()),
+        }
+    }
+
+    /// This host's containers, one for each interface.
+    pub(crate) fn local(&self) -> impl Iterator<Item = &Arc<Container>> {
+        self.local.values().flatten()
+    }
+
+    /// The containers of other hosts, each with its peer.
+    pub(crate) fn remote(&self) -> impl Iterator<Item = (PeerName, &Arc<Container>)> {
+        self.remote
+            .iter()
+            .map(|((peer, _), container)| (*peer, container))
+    }
+
+    /// The containers of all hosts.
+    pub(crate) fn all(&self) -> Vec<Arc<Container>> {
+        self.local().chain(self.remote.values()).cloned().collect()
+    }
+
+    /// The local containers whose Compose project decides what some names mean, by their addresses.
+    pub(crate) fn clients(
+        &mut self,
+        mesh: &Mesh,
+        domain: &Domain,
+        now: Instant,
+    ) -> BTreeMap<IpAddr, Client> {
+        let mut local = BTreeMap::new();
+        for Interface {
+            container,
+            addresses,
+            ..
+        } in self.interfaces.iter()
+        {
+            let membership = match self.labels.of_engine(container) {
+                Some(labels) => project_of(labels).map(Membership::Project),
+                None => self
+                    .labels
+                    .are_awaited(container)
+                    .then_some(Membership::Unknown),
+            };
+            if let Some(membership) = membership {
+                local.extend(addresses.iter().map(|addr| (*addr, membership.clone())));
+            }
+        }
+        let is_reachable =
+            |peer| peer == mesh.name() || mesh.router().routes().control.contains_key(&peer);
+        self.projects
+            .update(local, (mesh.names(), domain), is_reachable, now)
+    }
+
+    /// Whether [`Self::clients`] can change by time alone.
+    pub(crate) fn have_clients_timers(&self) -> bool {
+        self.projects.is_active()
+    }
+
+    /// Warnings about local containers that selectors cannot match as their labels were written, or that have a way round
+    /// their policies.
+    pub(crate) fn warnings(&self, selectors: &Selectors) -> Vec<String> {
+        if selectors.is_empty() {
+            return Vec::new();
+        }
+        let unmatched = self.interfaces.iter().filter_map(|interface| {
+            let trouble = self.labels.trouble(&interface.container)?;
+            Some(format!(
+                "the container at {} {trouble}",
+                interface.addresses.first()?
+            ))
+        });
+        let bypasses = self.local().filter_map(|container| {
+            let labels = container.labels.as_ref()?;
+            let bypass = Bypass::of(&container.addresses, labels)?;
+            let selecting = selectors
+                .policies
+                .iter()
+                .filter(|policy| policy.isolates() && policy.selects(labels));
+            let has_egress = selecting
+                .map(|policy| policy.restricts(Direction::Egress))
+                .max()?;
+            Some(bypass.round(has_egress)?.to_string())
+        });
+        unmatched
+            .take(MAX_WARNINGS)
+            .chain(bypasses.take(MAX_WARNINGS))
+            .collect()
+    }
+}

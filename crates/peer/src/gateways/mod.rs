@@ -1,0 +1,366 @@
+//! Which host carries each gateway.
+//!
+//! ```text
+//!   this host's uplink, and what other peers publish of theirs ──▶ Candidacy ──▶ addresses, and word to other peers
+//! ```
+//!
+//! There is no election: the first candidate that is able and reachable carries a gateway. Each host decides locally, so
+//! two hosts that cannot see each other may both carry it, each for the containers that it reaches.
+//!
+//! Rules are installed before the host carries a gateway and stay when it steps down, so no packet bypasses them.
+
+mod candidacy;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tracing::info;
+use weft_api::{Cidr, gateway as api};
+use weft_desired::gateway::{Gateway, Rank};
+use weft_desired::policy::Labels;
+use weft_desired::{GatewayInstance, GatewayStatus, Part, Subject};
+use weft_gossip::{CarrierEntry, Entry, Topic};
+use weft_wire::PeerName;
+
+use self::candidacy::{Candidacy, Own, Rival};
+use crate::kernel::Kernel;
+use crate::mesh::Mesh;
+use crate::{Failure, Now};
+
+/// How long a gateway's addresses are announced to LAN neighbours after another host had them: an announcement may be lost.
+const ANNOUNCE_TIME: Duration = Duration::from_secs(6);
+/// How many hosts are named that cannot carry a gateway.
+const MAX_NAMED: usize = 4;
+
+/// The candidates for all gateways.
+#[derive(Debug, Default)]
+pub(crate) struct Gateways {
+    /// Those that this host may carry, by name.
+    local: BTreeMap<String, Local>,
+    /// What the kernel reports of them.
+    status: BTreeMap<String, GatewayStatus>,
+    /// What other peers publish of those that they may carry.
+    remote: BTreeMap<String, BTreeMap<PeerName, CarrierEntry>>,
+}
+
+/// This host's state for one gateway.
+#[derive(Debug, Default)]
+struct Local {
+    candidacy: Candidacy,
+    /// Why it cannot carry it, if so.
+    trouble: Option<String>,
+    /// The first version of the gateways' table that has its rules, and the gateway that those are for.
+    rules: Option<(u64, Arc<Gateway>)>,
+    /// It has the gateway's addresses: from when its rules are in force.
+    is_active: bool,
+    /// When it began or ceased to carry it, Unix seconds.
+    since: u64,
+    /// Until when announcements are sent to neighbours.
+    announced_until: Option<Instant>,
+    /// When each of the others began or ceased to carry it.
+    heard: BTreeMap<Rank, u64>,
+}
+
+impl Gateways {
+    pub(crate) fn set_status(&mut self, status: BTreeMap<String, GatewayStatus>) {
+        self.status = status;
+    }
+
+    /// Another peer has published or withdrawn its state for a gateway.
+    pub(crate) fn set_remote(&mut self, peer: PeerName, name: String, entry: Option<CarrierEntry>) {
+        let peers = self.remote.entry(name).or_default();
+        match entry {
+            Some(entry) => peers.insert(peer, entry),
+            None => peers.remove(&peer),
+        };
+        self.remote.retain(|_, peers| !peers.is_empty());
+    }
+
+    /// A peer is gone.
+    pub(crate) fn forget(&mut self, peer: PeerName) {
+        self.remote.retain(|_, peers| {
+            peers.remove(&peer);
+            !peers.is_empty()
+        });
+    }
+
+    /// Decides which of `all` gateways this host carries, and publishes that. `yields` is [`crate::Rule::Ranks`].
+    pub(crate) fn review(
+        &mut self,
+        all: &[Arc<Gateway>],
+        kernel: &Kernel,
+        yields: bool,
+        mesh: &mut Mesh,
+        now: Now,
+    ) {
+        let mut before = std::mem::take(&mut self.local);
+        for gateway in all {
+            let Some(rank) = gateway.rank(mesh.name(), mesh.nickname(mesh.name())) else {
+                continue;
+            };
+            let name = &gateway.spec().name;
+            let (mut local, status) = (
+                before.remove(name).unwrap_or_default(),
+                self.status.get(name),
+            );
+            let rules = kernel
+                .trouble(Part::GatewayRules, &Subject::Host)
+                .map(str::to_owned);
+            local.trouble = status.and_then(|status| status.trouble.clone()).or(rules);
+            let own = Own {
+                rank,
+                can: status.is_some() && local.trouble.is_none(),
+                has: status.is_some_and(|status| status.has_address),
+            };
+            let rivals = if yields {
+                self.rivals(gateway, mesh)
+            } else {
+                Vec::new()
+            };
+            local.review(gateway, own, &rivals, kernel, now);
+            if status.is_some() {
+                mesh.publish(
+                    Entry::Carrier(name.clone(), local.entry(now.instant)),
+                    now.instant,
+                );
+            }
+            self.local.insert(name.clone(), local);
+        }
+        for name in before.into_keys() {
+            mesh.withdraw(&Topic::Carrier(name), now.instant);
+        }
+        self.watch_carriers(mesh, now.instant);
+    }
+
+    /// Probes the peers that carry gateways frequently, so that their failure is noticed within seconds.
+    fn watch_carriers(&self, mesh: &mut Mesh, now: Instant) {
+        let entries = self.remote.values().flatten();
+        let carriers: BTreeSet<PeerName> = entries
+            .filter(|(_, entry)| entry.carries)
+            .map(|(peer, _)| *peer)
+            .collect();
+        for peer in carriers {
+            mesh.router.watch_closely(peer, now);
+            if self.is_candidate() {
+                mesh.router.handle_demand(peer, now);
+            }
+        }
+    }
+
+    /// The other hosts within reach that may carry a gateway, and since when each does or does not carry it.
+    fn rivals(&self, gateway: &Gateway, mesh: &Mesh) -> Vec<(Rival, u64)> {
+        let rival = |(peer, entry): (PeerName, &CarrierEntry)| {
+            let rank = gateway.rank(peer, mesh.nickname(peer))?;
+            Some((
+                Rival {
+                    rank,
+                    can: entry.trouble.is_none(),
+                    is_ready: entry.ready,
+                },
+                entry.since,
+            ))
+        };
+        self.within_reach(gateway, mesh).filter_map(rival).collect()
+    }
+
+    fn within_reach(
+        &self,
+        gateway: &Gateway,
+        mesh: &Mesh,
+    ) -> impl Iterator<Item = (PeerName, &CarrierEntry)> {
+        let entries = self.remote.get(&gateway.spec().name).into_iter().flatten();
+        let routes = &mesh.router().routes().unicast;
+        entries
+            .filter(|(peer, _)| routes.contains_key(peer))
+            .map(|(peer, entry)| (*peer, entry))
+    }
+
+    /// Whether this host may carry any gateway.
+    pub(crate) fn is_candidate(&self) -> bool {
+        !self.local.is_empty()
+    }
+
+    /// Those of `all` gateways that this host may carry.
+    pub(crate) fn instances(&self, all: &[Arc<Gateway>], now: Instant) -> Vec<GatewayInstance> {
+        let instance = |gateway: &Arc<Gateway>| {
+            let local = self.local.get(&gateway.spec().name)?;
+            Some(GatewayInstance {
+                gateway: gateway.clone(),
+                is_active: local.is_active,
+                announces: local.announced_until.is_some_and(|until| now < until),
+            })
+        };
+        all.iter().filter_map(instance).collect()
+    }
+
+    /// Those of `all` gateways that need rules here: this host may carry them, and their uplinks are not known to be down.
+    pub(crate) fn with_uplink(&self, all: &[Arc<Gateway>]) -> Vec<Arc<Gateway>> {
+        let has_uplink = |name: &String| {
+            self.local.contains_key(name)
+                && self
+                    .status
+                    .get(name)
+                    .is_none_or(|status| status.trouble.is_none())
+        };
+        all.iter()
+            .filter(|gateway| has_uplink(&gateway.spec().name))
+            .cloned()
+            .collect()
+    }
+
+    /// Who carries a gateway, as far as this host is concerned.
+    pub(crate) fn carrier(&self, gateway: &Gateway, mesh: &Mesh) -> Option<api::Carrier> {
+        let own = self
+            .local
+            .get(&gateway.spec().name)
+            .filter(|local| local.candidacy.carries());
+        let others = self
+            .within_reach(gateway, mesh)
+            .filter(|(_, entry)| entry.carries);
+        let (Rank(_, peer), since) = others
+            .map(|(peer, entry)| (peer, entry.since))
+            .chain(own.map(|local| (mesh.name(), local.since)))
+            .filter_map(|(peer, since)| Some((gateway.rank(peer, mesh.nickname(peer))?, since)))
+            .min()?;
+        Some(api::Carrier {
+            peer,
+            nickname: mesh.nickname(peer).to_owned(),
+            since,
+        })
+    }
+
+    /// What is wrong with a gateway.
+    pub(crate) fn trouble(&self, gateway: &Gateway, mesh: &Mesh) -> Vec<String> {
+        let (spec, is_carried) = (gateway.spec(), self.carrier(gateway, mesh).is_some());
+        let mut trouble = Vec::new();
+        if !is_carried {
+            trouble.push("no host carries it".to_owned());
+        }
+        // If any host may carry it, most do not need to be able to.
+        if !is_carried || !spec.hosts.is_empty() {
+            let own = self
+                .local
+                .get(&spec.name)
+                .map(|local| (mesh.name(), &local.trouble));
+            let others = self
+                .within_reach(gateway, mesh)
+                .map(|(peer, entry)| (peer, &entry.trouble));
+            let unable = |(peer, why): (PeerName, &Option<String>)| {
+                Some(format!(
+                    "{} cannot carry it: {}",
+                    mesh.nickname(peer),
+                    why.as_ref()?
+                ))
+            };
+            trouble.extend(
+                own.into_iter()
+                    .chain(others)
+                    .filter_map(unable)
+                    .take(MAX_NAMED),
+            );
+        }
+        let nicknames = mesh.nicknames();
+        for host in &spec.hosts {
+            match nicknames
+                .iter()
+                .find(|(name, nickname)| *nickname == host || name.to_string() == *host)
+            {
+                None => trouble.push(format!(
+                    "no host {host} is known: `weft status peers` lists the known hosts"
+                )),
+                Some((name, _)) if mesh.reach(*name) == weft_api::report::Reach::Unreachable => {
+                    trouble.push(format!("{host} is not connected"));
+                }
+                Some(_) => {}
+            }
+        }
+        trouble
+    }
+}
+
+impl Local {
+    fn review(
+        &mut self,
+        gateway: &Arc<Gateway>,
+        own: Own,
+        rivals: &[(Rival, u64)],
+        kernel: &Kernel,
+        now: Now,
+    ) {
+        let carried = self.candidacy.carries();
+        let candidates: Vec<Rival> = rivals.iter().map(|(rival, _)| *rival).collect();
+        let carries = self.candidacy.review(own, &candidates, now.instant);
+        let mut has_moved = carries && !carried;
+        for (rival, since) in rivals {
+            // It may have carried the gateway while it was out of reach, and neighbours believe so still.
+            has_moved |= self.heard.insert(rival.rank, *since) != Some(*since);
+        }
+        if has_moved {
+            self.announced_until = Some(now.instant + ANNOUNCE_TIME);
+        }
+        if carries != carried {
+            info!(
+                gateway = gateway.spec().name,
+                carries, "this host's role has changed"
+            );
+            self.since = now.unix_seconds();
+        }
+        // A gateway does not wait for the rules of each container that comes.
+        let table = &kernel.desired.gateway_rules;
+        let first = self.rules.take().filter(|(_, ruled)| ruled == gateway);
+        self.rules = table
+            .gateways
+            .contains(gateway)
+            .then(|| first.unwrap_or_else(|| (table.version(), gateway.clone())));
+        let is_ruled = self
+            .rules
+            .as_ref()
+            .is_some_and(|(version, _)| kernel.has_applied(Part::GatewayRules, *version));
+        self.is_active = carries && (self.is_active || is_ruled);
+    }
+
+    fn entry(&self, now: Instant) -> CarrierEntry {
+        CarrierEntry {
+            ready: self.candidacy.is_ready(now),
+            carries: self.candidacy.carries(),
+            since: self.since,
+            trouble: self.trouble.clone(),
+        }
+    }
+}
+
+/// The gateway routes for a container with these labels and addresses; of two gateways to one subnet, the first by name wins.
+pub(crate) fn routes(
+    all: &[Arc<Gateway>],
+    labels: Option<&Labels>,
+    addresses: &[IpAddr],
+) -> BTreeMap<Cidr, IpAddr> {
+    let mut routes = BTreeMap::new();
+    for gateway in all
+        .iter()
+        .filter(|gateway| labels.is_some_and(|labels| gateway.user(labels, addresses).is_some()))
+    {
+        for to in &gateway.spec().to {
+            routes.entry(*to).or_insert(gateway.inner().addr());
+        }
+    }
+    routes
+}
+
+/// Refuses a gateway whose outer address is one at which some host is connected to.
+pub(crate) fn ensure_free_address(gateway: &Gateway, mesh: &Mesh) -> Result<(), Failure> {
+    let links = mesh.links();
+    let mut all = links
+        .published()
+        .chain(links.info().keys().flat_map(|peer| links.of(*peer)));
+    match all.find(|(_, link)| Some(link.address.ip().to_canonical()) == gateway.spec().address) {
+        Some((owner, _)) => Err(Failure::taken(format!(
+            "the host {} has this address itself",
+            mesh.nickname(owner)
+        ))
+        .hint("give the gateway a free address of the hosts' LAN")),
+        None => Ok(()),
+    }
+}

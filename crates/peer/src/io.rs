@@ -1,0 +1,159 @@
+//! What goes into a peer, and what comes out.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use weft_api::survey::Survey;
+use weft_api::{Cidr, ContainerId};
+use weft_desired::{Placement, Report};
+use weft_dns::Client;
+use weft_router::ConnId;
+use weft_router::frames::macs::table::Location;
+use weft_wire::message::{Heartbeat, Probe};
+use weft_wire::{MacAddr, NetworkKey, Nickname, PeerName};
+
+use crate::kubernetes::ClusterView;
+use crate::mesh::Key;
+use crate::state::{Changes, Neighbours};
+use crate::{Failure, MeshConfig};
+
+/// Something that has happened on the host.
+#[derive(Debug)]
+pub enum Input {
+    /// The time of [`crate::Peer::poll_timeout`] has come.
+    Timeout,
+    /// A dial reached this address, or failed.
+    Dialed(ConnId, Result<SocketAddr, String>),
+    /// Bytes came over a control connection.
+    Bytes(ConnId, Vec<u8>),
+    /// A control connection ended, and why.
+    Closed(ConnId, String),
+    /// A heartbeat came from this address.
+    Heartbeat(ConnId, SocketAddr, Heartbeat),
+    /// A path MTU probe was answered.
+    Probed(ConnId, Probe),
+    /// The kernel refused to send a datagram of this size.
+    TooLong(ConnId, u16),
+    /// A session's key has sealed as much as it should.
+    RekeyDue(ConnId),
+    /// Frames were sent over a connection lately, and whether any came back.
+    Traffic(ConnId, bool),
+    /// Frames were sent to a peer lately.
+    Demand(PeerName),
+    /// A frame came from where the MAC table does not expect its sender.
+    Sighting(Key, Location),
+    /// The write that [`Effect::Save`] asked for has ended: all changes so far are on the disk, or none of its own are.
+    Saved(Result<(), String>),
+    /// Answers [`Effect::Release`].
+    Send(AddressMessage),
+    /// News from the kernel.
+    Kernel(Report),
+    /// Answers [`Effect::FindEnded`].
+    Ended(BTreeMap<ContainerId, Ended>),
+    /// What the Kubernetes API server says now.
+    Cluster(Box<ClusterView>),
+    /// A setting has a new value, which is in these.
+    Setting(Setting, Box<MeshConfig>),
+    /// The host's name, which may change after the start, as by cloud-init or DHCP at the first boot.
+    HostName(Nickname),
+    /// Randomness that no copy of this machine's memory has.
+    Entropy([u8; 32]),
+    /// A fault of the host that the status is to show from now on.
+    Warning(String),
+    /// The caller of a command has gone away.
+    Cancel(Ticket),
+}
+
+/// Something that the host must do. Effects are carried out in order, and none waits.
+#[derive(Debug)]
+pub enum Effect {
+    /// Work for sockets and the data plane.
+    Router(weft_router::Event),
+    /// Write these changes, and answer with [`Input::Saved`]. Only one write is asked for at a time.
+    Save(Box<Changes>),
+    /// Write these for the next run, if that is possible.
+    SaveNeighbours(Neighbours),
+    /// What this message reveals is on the disk: pass it to [`Input::Send`]. The protocol copes if it is lost instead.
+    Release(AddressMessage),
+    /// A command is done.
+    Reply(Ticket, Result<Answer, Failure>),
+    /// [`crate::Peer::desired`] has changed.
+    Reconcile,
+    /// Update a bridge's entry for a MAC.
+    Place(NetworkKey, MacAddr, Placement),
+    /// Look up behind which ports the bridges have learned these MACs.
+    FindPorts(Vec<(NetworkKey, MacAddr)>),
+    /// Send a frame through the VXLAN to a peer's bridge at this address.
+    ProbeVxlan(PeerName, (Ipv4Addr, u16), Vec<u8>),
+    /// Find out which of these containers have ended.
+    FindEnded(Vec<ContainerId>),
+    /// Routes, MACs or addresses have changed: replace the data plane's snapshot.
+    Forwarding,
+    /// [`crate::Peer::resolvable_names`] has changed.
+    Names,
+    /// These clients of the resolver have a Compose project that decides what some names mean.
+    Clients(BTreeMap<IpAddr, Client>),
+}
+
+/// A message from this peer's allocator to another's.
+#[derive(Debug, PartialEq, Eq)]
+pub struct AddressMessage {
+    pub(crate) to: PeerName,
+    pub(crate) bytes: Vec<u8>,
+}
+
+/// A setting that can change while the peer runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Setting {
+    /// [`MeshConfig::advertised`].
+    Advertised,
+    /// [`MeshConfig::conn_limit`].
+    ConnLimit,
+    /// [`MeshConfig::targets`].
+    Targets,
+    /// [`MeshConfig::trusted`].
+    Trusted,
+}
+
+/// How a container that was attached by process or namespace has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ended {
+    /// Its id will not be used again.
+    ForGood,
+    /// Its namespace may be made anew under the same path.
+    ForNow,
+}
+
+/// Identifies a command until its [`Effect::Reply`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ticket(pub(crate) u64);
+
+/// The result of a command, which its caller must not get before the [`Effect::Reply`] with this ticket.
+#[derive(Debug)]
+#[must_use]
+pub struct Pending<T> {
+    /// What the reply will carry.
+    pub ticket: Ticket,
+    /// The result, if the reply is no failure.
+    pub value: T,
+}
+
+impl Ticket {
+    pub(crate) fn with<T>(self, value: T) -> Pending<T> {
+        Pending {
+            ticket: self,
+            value,
+        }
+    }
+}
+
+/// What a command has found out only after it returned.
+#[derive(Debug)]
+pub enum Answer {
+    /// Nothing more.
+    Done,
+    /// The address that a container holds.
+    Address(Cidr),
+    /// What the hosts said of themselves.
+    Survey(Survey),
+}

@@ -1,0 +1,235 @@
+//! What is wrong on this host, in words.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tracing::warn;
+use weft_api::ContainerId;
+use weft_api::report::{ConnectionState, OPEN_WARNING, Reach};
+use weft_desired::service::overshadowed;
+use weft_desired::{Part, Subject};
+use weft_ipam::Allocator;
+use weft_router::TargetState;
+
+use super::default_ranges;
+use crate::containers::projects;
+use crate::{Duplicate, Failure, Mesh, Now, Peer};
+
+const ALONE: &str = "no peer is connected: containers of this host reach only each other";
+/// How many lost peers, and how many duplicate MACs, are named.
+const MAX_NAMED: usize = 8;
+/// How many warnings stay, and how many refused names are remembered.
+const MAX_REMEMBERED: usize = 1000;
+
+/// The warnings that cannot be derived from the present state at little cost.
+#[derive(Debug, Default)]
+pub(crate) struct Warnings {
+    /// They stay until the router ends.
+    lasting: Vec<String>,
+    duplicate_macs: BTreeSet<String>,
+    /// Container names whose refusal has been logged.
+    refused_names: BTreeSet<String>,
+}
+
+impl Warnings {
+    /// Logs a warning, once, and shows it in the status from now on.
+    pub(crate) fn add(&mut self, warning: String) {
+        if !self.lasting.contains(&warning) && self.lasting.len() < MAX_REMEMBERED {
+            warn!("{warning}");
+            self.lasting.push(warning);
+        }
+    }
+
+    /// Logs that a container's name is refused, unless that was logged lately.
+    pub(crate) fn log_refused_name(
+        &mut self,
+        container: &ContainerId,
+        name: &str,
+        failure: &Failure,
+    ) {
+        if self.refused_names.len() >= MAX_REMEMBERED {
+            self.refused_names.clear();
+        }
+        if self.refused_names.insert(name.to_owned()) {
+            warn!(
+                container = container.short(),
+                why = failure.error,
+                "cannot register one of a container's names"
+            );
+        }
+    }
+
+    /// Looks for MACs that containers on several hosts share, which takes a walk through the table.
+    pub(crate) fn review_macs(&mut self, mesh: &Mesh) {
+        let found = mesh.macs().table().contested().map(|(_, mac, places)| {
+            let hosts = mesh.display_names(places.into_iter().map(|at| at.peer().unwrap_or(mesh.name())));
+            format!(
+                "containers on {} have the same MAC {mac}, and only one of them gets frames from other hosts: start the others with another --mac-address, or without",
+                hosts.join(" and ")
+            )
+        });
+        let found: BTreeSet<String> = found.collect();
+        for warning in found.difference(&self.duplicate_macs) {
+            warn!("{warning}");
+        }
+        self.duplicate_macs = found;
+    }
+}
+
+impl Peer {
+    /// Why containers of this host may be without the network, if they may be.
+    pub fn not_ready(&self, now: Now) -> Option<String> {
+        if let Some(why) = self.outbox.disk.failure() {
+            return Some(format!("the state cannot be written: {why}"));
+        }
+        if self.mesh.ipam().iter().any(|pool| !pool.status().leased) {
+            return Some("no lease: too few electors acknowledge what this host owns".to_owned());
+        }
+        self.lost_peers(now)
+            .into_iter()
+            .next()
+            .filter(|why| why == ALONE)
+    }
+
+    /// Peers that are to be connected and that no frames reach, with the reason.
+    pub(super) fn lost_peers(&self, now: Now) -> Vec<String> {
+        let (connections, targets) = (self.connections(now), self.mesh.router().targets());
+        let mut lost = BTreeMap::new();
+        for connection in &connections {
+            let target = targets
+                .iter()
+                .find(|status| status.target.to_string() == connection.address);
+            let is_us = target.is_some_and(|status| status.state == TargetState::Suspended);
+            let peer = connection.peer.or(target.and_then(|status| status.peer));
+            let is_reached = peer.is_some_and(|peer| self.mesh.reach(peer) != Reach::Unreachable);
+            // A failed inbound connection is the remote operator's concern.
+            let is_ours = connection.outbound || connection.state == ConnectionState::Pending;
+            if is_ours && !is_us && !is_reached && !connection.info.is_empty() {
+                lost.insert(
+                    connection.nickname.as_ref().unwrap_or(&connection.address),
+                    &connection.info,
+                );
+            }
+        }
+        let is_alone = !lost.is_empty()
+            && connections
+                .iter()
+                .all(|one| one.state != ConnectionState::Established);
+        let lost = lost
+            .into_iter()
+            .take(MAX_NAMED)
+            .map(|(who, why)| format!("{who} is not connected: {why}"));
+        is_alone
+            .then(|| ALONE.to_owned())
+            .into_iter()
+            .chain(lost)
+            .collect()
+    }
+
+    /// Warnings about this host, other than missing connections.
+    pub(super) fn own_warnings(&self, now: Now) -> Vec<String> {
+        let (mesh, selectors) = (&self.mesh, &self.derived.selectors);
+        let mut warnings = self.warnings.lasting.clone();
+        for part in [Part::Filter, Part::Links, Part::Containers, Part::Ranges] {
+            let troubles = self
+                .kernel
+                .troubles(part)
+                .iter()
+                .filter(|one| matches!(one.subject, Subject::Host | Subject::Exposed));
+            warnings.extend(troubles.map(|trouble| trouble.why.clone()));
+        }
+        warnings.dedup();
+        warnings.extend(self.policy_trouble());
+        warnings.extend(self.objects.warnings(mesh));
+        warnings.extend(self.containers.warnings(selectors));
+        warnings.extend(
+            self.config
+                .dns
+                .as_ref()
+                .and_then(|dns| projects::warning(mesh.names(), &dns.domain)),
+        );
+        warnings.extend(self.cluster.warnings(now));
+        for gateway in &selectors.gateways {
+            let trouble = self.gateways.trouble(gateway, mesh).join("; ");
+            warnings.extend(
+                (!trouble.is_empty())
+                    .then(|| format!("gateway {}: {trouble}", gateway.spec().name)),
+            );
+        }
+        warnings.extend(self.container_trouble(Subject::Routes, "does not use its gateway"));
+        warnings.extend(
+            selectors
+                .services
+                .iter()
+                .filter_map(|service| overshadowed(service, selectors.services.iter())),
+        );
+        warnings.extend(self.service_trouble());
+        warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
+        warnings.extend((!self.config.mesh.password).then(|| OPEN_WARNING.to_owned()));
+        warnings.extend(self.config.copied_state.as_ref().map(|path| {
+            format!(
+                "the state found at the start is another host's, copied with its disk: this is a new peer that owns nothing. The copy is kept as {path}"
+            )
+        }));
+        warnings.extend(mesh.duplicate().map(Duplicate::warning));
+        warnings.extend(
+            self.outbox.disk.failure().map(|why| {
+                format!("the state cannot be written, so no address is given out: {why}")
+            }),
+        );
+        warnings.extend(self.mesh_warnings(now));
+        warnings
+    }
+
+    /// Warnings about peers whose settings or addresses do not fit this one's.
+    fn mesh_warnings(&self, now: Now) -> Vec<String> {
+        let (mesh, config) = (&self.mesh, &self.config.mesh);
+        let mut warnings = Vec::new();
+        if mesh.router().is_crowded(now.instant) {
+            warnings.push(format!(
+                "TCP port {} receives more connections than can be answered, so idle ones are closed early: let only your hosts reach that port",
+                config.port
+            ));
+        }
+        let peers = mesh.links().info();
+        for (peer, info) in peers.iter().filter(|(_, info)| info.mtu != config.mtu) {
+            warnings.push(format!(
+                "{peer} ({}) has MTU {} and we have {}: large frames between us are lost; give all peers the same --mtu",
+                info.nickname, info.mtu, config.mtu
+            ));
+        }
+        warnings.extend(default_ranges::warnings(
+            &self.config.ipam.pools,
+            peers.values(),
+        ));
+        for conflict in mesh.ipam().iter().flat_map(Allocator::conflicts) {
+            warnings.push(format!(
+                "{} is cut off: {} belongs to a container of {}; `weft status ipam` has the command that gives it a new address",
+                conflict.container, conflict.addr, conflict.holder
+            ));
+        }
+        for (pool, peer, why) in mesh.ipam().conflicting() {
+            warnings.push(format!(
+                "{peer} takes part in the address range {pool}, and no frames flow to its neighbours: {why}; give all peers ranges that are the same or apart"
+            ));
+        }
+        warnings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_names_and_lasting_warnings_are_bounded() {
+        let (mut warnings, container) = (Warnings::default(), ContainerId::new("c1").unwrap());
+        for number in 0..3 * MAX_REMEMBERED {
+            warnings.log_refused_name(&container, &number.to_string(), &Failure::bad("too long"));
+            warnings.add(number.to_string());
+        }
+        assert!(
+            warnings.refused_names.len() <= MAX_REMEMBERED
+                && warnings.lasting.len() <= MAX_REMEMBERED
+        );
+    }
+}

@@ -1,0 +1,176 @@
+//! Carries out the peer's effects on this host. None of them waits.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+use tracing::debug;
+use weft_engines::find;
+use weft_linux::reconcile::Kernel;
+use weft_peer::{Answer, Effect, Ended, Failure, Input, Peer, Ticket};
+use weft_router::{ConnId, Event as RouterEvent};
+
+use super::Forwarder;
+use crate::kubernetes::Kubernetes;
+use crate::resolver::{AddressNetworks, Reach, Resolver};
+use crate::state::{Writer, neighbours};
+use crate::streams::Streams;
+
+/// All that the peer acts on.
+pub(crate) struct Io {
+    pub(crate) streams: Streams,
+    pub(crate) forwarder: Forwarder,
+    pub(crate) kernel: Kernel,
+    pub(crate) writer: Writer,
+    pub(crate) resolver: Option<Resolver>,
+    pub(crate) kubernetes: Option<Kubernetes>,
+    pub(crate) state_dir: PathBuf,
+    pub(crate) waiting: Waiting,
+}
+
+/// A condition on the peer.
+type Condition = Box<dyn Fn(&Peer) -> bool + Send>;
+
+/// Who waits for news of the peer.
+#[derive(Default)]
+pub(crate) struct Waiting {
+    pub(super) replies: BTreeMap<Ticket, oneshot::Sender<Result<Answer, Failure>>>,
+    pub(super) conditions: Vec<(Condition, oneshot::Sender<()>)>,
+    /// Whether the resolver has yet to say how its last plan went.
+    resolver: bool,
+    /// Reachable and known peers, as last reported to the service manager.
+    manager: Option<(usize, usize)>,
+}
+
+impl Io {
+    /// Carries out an effect; returns what the peer must learn from that at once, if anything.
+    pub(super) fn execute(&mut self, effect: Effect, peer: &Peer) -> Option<Input> {
+        match effect {
+            Effect::Router(event) => return self.route(event, peer),
+            Effect::Release(message) => return Some(Input::Send(message)),
+            Effect::FindEnded(containers) => {
+                let ended = containers.into_iter().filter_map(|container| {
+                    let how = match find::ended(&container)? {
+                        find::Ended::ForGood => Ended::ForGood,
+                        find::Ended::ForNow => Ended::ForNow,
+                    };
+                    Some((container, how))
+                });
+                return Some(Input::Ended(ended.collect()));
+            }
+            Effect::Save(changes) => self.writer.write(*changes),
+            Effect::SaveNeighbours(all) => {
+                let dir = self.state_dir.clone();
+                spawn_blocking(move || {
+                    neighbours::save(&dir, &all)
+                        .inspect_err(|error| debug!(%error, "neighbours are not remembered"))
+                });
+            }
+            Effect::Reply(ticket, result) => {
+                if let Some(reply) = self.waiting.replies.remove(&ticket) {
+                    // The caller may have gone away.
+                    let _ = reply.send(result);
+                }
+            }
+            Effect::Reconcile => {
+                // The routes of the resolver's answers go before a bridge that they lead through, which would take them all.
+                if let Some(resolver) = &self.resolver {
+                    self.waiting.resolver |= resolver.set_reach(Reach::of(peer));
+                }
+                self.kernel.set(peer.desired());
+            }
+            Effect::Place(network, mac, placement) => self.kernel.place(network, mac, placement),
+            Effect::FindPorts(macs) => self.kernel.find_ports(macs),
+            Effect::ProbeVxlan(to, at, frame) => self.kernel.send_probe(to, at, frame),
+            Effect::Forwarding => {
+                self.forwarder.invalidate();
+                self.notify_manager(peer);
+                let networks = AddressNetworks::new(
+                    peer.mesh().macs().bindings().view(),
+                    peer.network_numbers(),
+                );
+                self.resolver.as_ref()?.set_address_networks(networks);
+            }
+            Effect::Names => self.resolver.as_ref()?.set_names(peer.resolvable_names()),
+            Effect::Clients(clients) => self.resolver.as_ref()?.set_clients(clients),
+        }
+        None
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other events are the data plane's"
+    )]
+    fn route(&mut self, event: RouterEvent, peer: &Peer) -> Option<Input> {
+        match event {
+            RouterEvent::Dial { conn, target } => {
+                let config = &peer.config().mesh;
+                self.streams.dial(
+                    conn,
+                    target.host,
+                    target.port.unwrap_or(config.port),
+                    &config.advertised,
+                );
+            }
+            RouterEvent::Transmit { conn, bytes } => {
+                return self
+                    .streams
+                    .send(conn, bytes)
+                    .err()
+                    .map(|full| self.close(conn, full.to_string()));
+            }
+            RouterEvent::Close { conn } => self.streams.close(conn),
+            event => return self.forwarder.execute(event),
+        }
+        None
+    }
+
+    /// Closes a connection that has failed; returns the news for the peer.
+    pub(super) fn close(&mut self, conn: ConnId, why: String) -> Input {
+        self.streams.close(conn);
+        Input::Closed(conn, why)
+    }
+
+    /// Replaces the data plane's snapshot if it is out of date, and wakes those whose conditions hold.
+    pub(super) fn finish_round(&mut self, peer: &Peer) {
+        self.forwarder.refresh(peer, &self.kernel);
+        for (holds, waker) in std::mem::take(&mut self.waiting.conditions) {
+            if holds(peer) {
+                let _ = waker.send(());
+            } else if !waker.is_closed() {
+                self.waiting.conditions.push((holds, waker));
+            }
+        }
+    }
+
+    /// Waits briefly until the resolver listens on all bridges.
+    pub(crate) fn resolver_listening(&self) -> impl Future<Output = ()> + use<> {
+        let reached = self.resolver.as_ref().map(Resolver::reached);
+        async {
+            if let Some(reached) = reached {
+                reached.await;
+            }
+        }
+    }
+
+    /// Which clients cannot reach the resolver, once after each change of the bridges.
+    pub(super) fn resolver_trouble(&mut self) -> Vec<String> {
+        let settled = self
+            .resolver
+            .as_ref()
+            .filter(|resolver| self.waiting.resolver && resolver.is_settled());
+        self.waiting.resolver &= settled.is_none();
+        settled.map(Resolver::trouble).unwrap_or_default()
+    }
+
+    /// Reports the status to the service manager, if there is one.
+    fn notify_manager(&mut self, peer: &Peer) {
+        let reached = peer.mesh().router().routes().unicast.len();
+        let known = peer.mesh().links().info().len().max(reached);
+        if self.waiting.manager.replace((reached, known)) != Some((reached, known)) {
+            let status = format!("{reached} of {known} peers connected");
+            let _ = sd_notify::notify(&[sd_notify::NotifyState::Status(&status)]);
+        }
+    }
+}

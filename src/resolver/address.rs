@@ -1,0 +1,66 @@
+//! The resolver's address on this host.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use anyhow::Context;
+use tracing::info;
+use weft_api::Cidr;
+use weft_linux::Netlink;
+use weft_linux::bridge::note_of;
+use weft_linux::resolver_address::{self, station};
+use weft_peer::Peer;
+use weft_wire::MacAddr;
+
+use super::Reach;
+
+/// Reserves the address for the resolver by removing it from the bridges, where earlier versions put it. The default
+/// bridge keeps it only if weft may not create network namespaces.
+pub(crate) async fn reserve(
+    netlink: &Netlink,
+    bridge: &str,
+    addr: Ipv4Addr,
+    pools: &[Cidr],
+) -> anyhow::Result<()> {
+    let others = netlink.list_noted(&note_of(bridge)).await?;
+    let bridges: Vec<&str> = others.iter().map(String::as_str).chain([bridge]).collect();
+    resolver_address::clear(netlink, &bridges, addr).await?;
+    if station::is_possible() {
+        return Ok(());
+    }
+    info!(
+        "the resolver shares this host's addresses and firewall: weft may not make network namespaces (CAP_SYS_ADMIN)"
+    );
+    resolver_address::dns_address(netlink, &[bridge], addr, &ipv4(pools))
+        .await
+        .with_context(|| format!("cannot put the resolver's address {addr} on {bridge}"))
+}
+
+impl Reach {
+    /// The clients that must reach the resolver: containers in the peer's pools, on each of its bridges.
+    pub(crate) fn of(peer: &Peer) -> Self {
+        Self {
+            bridges: peer
+                .local_networks()
+                .map(|(key, _, bridge)| (bridge.to_owned(), Arc::new(key.clone())))
+                .collect(),
+            mac: mac(peer.config().name.to_mac()),
+            pools: ipv4(&peer.desired().ranges),
+        }
+    }
+}
+
+/// The resolver's address is an IPv4 address, so containers of other pools do not ask there, or from another
+/// address.
+fn ipv4(pools: &[Cidr]) -> Vec<(std::net::IpAddr, u8)> {
+    let pools = pools.iter().map(|pool| (pool.addr(), pool.prefix()));
+    pools.filter(|(first, _)| first.is_ipv4()).collect()
+}
+
+/// The resolver's MAC, which is locally administered. It is derived from the bridge's MAC because containers cache it,
+/// so it must survive router restarts.
+fn mac(bridge: MacAddr) -> MacAddr {
+    let mut bytes = bridge.to_bytes();
+    bytes[0] = (bytes[0] ^ 0x40) | 0x02;
+    MacAddr::from_bytes(bytes)
+}
