@@ -13,8 +13,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 use weft_cli::LaunchArgs;
-use weft_engines::network;
-use weft_engines::proxy::place;
+use weft_engines::docker::driver;
+use weft_engines::docker::proxy::place;
 
 use crate::{plugin, proxy};
 
@@ -69,7 +69,7 @@ async fn ask_for_network(plugin: &Path) -> io::Result<usize> {
     let mut plugin = UnixStream::connect(plugin).await?;
     let call = format!(
         "POST /{} HTTP/1.1\r\nHost: weft\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
-        network::READY
+        driver::READY
     );
     plugin.write_all(call.as_bytes()).await?;
     plugin.read_to_end(&mut Vec::new()).await

@@ -376,7 +376,7 @@ async fn add_password(
     State(daemon): State<Handle>,
     Body(body): Body<NewPassword>,
 ) -> Reply<Json<api::AddedPassword>> {
-    let origin = if weft_cli::passwords::is_of_revocation(&body.password) {
+    let origin = if weft_cli::commands::password::is_of_revocation(&body.password) {
         Origin::Revocation
     } else if body.generated {
         Origin::Generated

@@ -17,7 +17,7 @@ use anyhow::{Context, bail};
 use tracing::warn;
 use weft_api::Report;
 use weft_api::client::Client;
-use weft_cli::launch::{LogFormat, Password};
+use weft_cli::commands::launch::{LogFormat, Password};
 use weft_cli::{GlobalArgs, LaunchArgs, exit};
 use weft_linux::executor::block_on;
 use weft_router::Target;

@@ -14,12 +14,13 @@ use clap_complete::Shell;
 use weft::state::command::{self as state, StateArgs};
 use weft::{launch, plugin, proxy, start};
 use weft_cli::commands::lab::LabArgs;
+use weft_cli::commands::launch::greeting;
 use weft_cli::{
-    ClientCommand, GlobalArgs, LaunchArgs, Output, ProxyArgs, exit, greeting, values, variables,
-    weave, weave_name, with_causes,
+    ClientCommand, GlobalArgs, LaunchArgs, Output, ProxyArgs, exit, values, variables, weave,
+    weave_name, with_causes,
 };
 use weft_engines::cni::{self, netavark};
-use weft_engines::runtime;
+use weft_engines::docker::runtime;
 
 /// One Ethernet for containers on many hosts, by name, with nothing else to run
 #[derive(Parser)]

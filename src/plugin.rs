@@ -29,12 +29,12 @@ use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use weft_api::Client;
+use weft_cli::commands::launch::{HostArgs, LogLevel};
 use weft_cli::flag_parsers::{self, DEFAULT_PLUGIN_SOCKET};
-use weft_cli::launch::{HostArgs, LogLevel};
 use weft_cli::weave_name;
-use weft_engines::network::{self, Plugin, Role};
-use weft_engines::proxy::own_socket;
-use weft_engines::watch;
+use weft_engines::docker::driver::{self, Plugin, Role};
+use weft_engines::docker::proxy::own_socket;
+use weft_engines::docker::watch;
 use weft_linux::executor;
 
 use crate::log;
@@ -88,7 +88,7 @@ async fn serve(socket: &Path, args: &PluginArgs) -> anyhow::Result<()> {
     let plugin = Arc::new(Plugin::new(router.clone(), role));
     // Once-per-host work is left to the host's own plugin.
     if role == Role::Host {
-        tokio::spawn(network::keep(
+        tokio::spawn(driver::maintain(
             Arc::clone(&plugin),
             (!args.no_docker_network).then_some(network),
         ));
@@ -157,7 +157,7 @@ fn is_left_over(path: &Path) -> bool {
 
 fn has_drivers_name(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name.starts_with(network::DRIVER)
+    name.starts_with(driver::DRIVER)
 }
 
 /// Links the driver names that Weave Net scripts use to the plugin. A socket that has a listener is left alone.

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context;
 use weft_cli::LaunchArgs;
-use weft_cli::launch::Password;
+use weft_cli::commands::launch::Password;
 
 use crate::log;
 

@@ -1,4 +1,4 @@
-//! `weft proxy`: the process around [`weft_engines::proxy`] (its socket, logging and shutdown), and the router code that
+//! `weft proxy`: the process around [`weft_engines::docker::proxy`] (its socket, logging and shutdown), and the router code that
 //! starts it.
 //!
 //! It outlives the router, since shells that `weft env` pointed at it would otherwise lose Docker. A starting router
@@ -21,16 +21,16 @@ use anyhow::{Context, bail};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use weft_api::Client;
-use weft_cli::launch::{HostArgs, LogLevel};
+use weft_cli::commands::launch::{HostArgs, LogLevel};
 use weft_cli::weave::ProxyFlags;
 use weft_cli::{GlobalArgs, ProxyArgs};
-use weft_engines::proxy::held_socket::HeldSocket;
-use weft_engines::proxy::place::{self, Place};
-use weft_engines::proxy::{
+use weft_engines::docker::proxy::held_socket::HeldSocket;
+use weft_engines::docker::proxy::place::{self, Place};
+use weft_engines::docker::proxy::{
     CreateOptions, Daemon, Endpoint, HostNames, Listener, Proxy, TlsFiles, socket_beside,
 };
-use weft_engines::runtime::late::is_any_left;
-use weft_engines::setup::{DAEMON_JSON, settings};
+use weft_engines::docker::runtime::late::is_any_left;
+use weft_engines::docker::setup::{DAEMON_JSON, settings};
 use weft_linux::executor;
 
 use crate::log;

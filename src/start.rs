@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
 use weft_cli::LaunchArgs;
-use weft_cli::launch::Password;
+use weft_cli::commands::launch::Password;
 use weft_dataplane::{DataPlane, Forwarding};
 use weft_linux::busy_resources::retry_while_busy;
 use weft_linux::executor;

@@ -31,6 +31,4 @@ pub mod weave_name;
 pub use commands::launch::LaunchArgs;
 pub use commands::proxy::ProxyArgs;
 pub use commands::{ClientCommand, GlobalArgs, run};
-#[doc(hidden)]
-pub use commands::{launch, launch::greeting, password as passwords, watch};
 pub use output::{Output, OutputError, Paint, with_causes};

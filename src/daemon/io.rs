@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tracing::debug;
-use weft_engines::find;
+use weft_engines::attach::find;
 use weft_linux::reconcile::Kernel;
 use weft_peer::{Answer, Effect, Ended, Failure, Input, Peer, Ticket};
 use weft_router::{ConnId, Event as RouterEvent};

@@ -13,7 +13,7 @@ use tracing_subscriber::reload::{Handle, Layer as Changeable};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
 use weft_api::types::LogLevel;
-use weft_cli::launch::{LogFormat, LogLevel as Wanted};
+use weft_cli::commands::launch::{LogFormat, LogLevel as Wanted};
 
 static FILTER: OnceLock<Handle<LevelFilter, Registry>> = OnceLock::new();
 static FORMAT: OnceLock<LogFormat> = OnceLock::new();

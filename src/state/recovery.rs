@@ -218,7 +218,7 @@ impl<'a> Recovery<'a> {
             // An endpoint's network has a Docker network as its user, which the plugin registers again.
             if !binding
                 .container
-                .starts_with(weft_engines::docker::ENDPOINT_PREFIX)
+                .starts_with(weft_engines::docker_client::ENDPOINT_PREFIX)
             {
                 let user = super::UserState { multicast: true };
                 network

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use tokio::time::sleep;
 use weft_api::Client;
-use weft_cli::watch::{FlowRecord, WatchArgs, watch};
+use weft_cli::commands::watch::{FlowRecord, WatchArgs, watch};
 use weft_cli::with_causes;
 use weft_linux::executor;
 

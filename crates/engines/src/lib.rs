@@ -32,11 +32,6 @@ pub use attach::address::{AddressSpec, ParseAddressError};
 pub use attach::find::Container;
 pub use attach::target::{ParseTargetError, Target};
 pub use docker_client::DockerNames;
-#[doc(hidden)]
-pub use {
-    attach::find,
-    docker::{adopt, driver as network, proxy, runtime, setup, watch},
-};
 
 /// Adds the failed action and the file's path to a system error.
 pub(crate) fn cannot(action: &str, path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error {

@@ -13,6 +13,3 @@ pub mod resolver;
 pub mod runtime;
 pub mod setup;
 pub mod watch;
-
-#[doc(hidden)]
-pub use crate::docker_client::ENDPOINT_PREFIX;

@@ -7,7 +7,7 @@ use weft_wire::NetworkKey;
 
 use super::ipam::Holder;
 use super::link::Ends;
-use super::{HOLDER_PREFIX, PluginError, driver};
+use super::{HOLDER_PREFIX, PluginError, network};
 use crate::attach::{HOST_PREFIX, register_binding};
 use crate::docker_client::RunningEndpoint;
 
@@ -35,7 +35,7 @@ pub(crate) async fn adopt_endpoint(
     let note = format!("{} {}", endpoint.sandbox, addresses.join(" "));
     links.set_note(&host, &note).await?;
     let (id, mac) = (&endpoint.id, endpoint.mac);
-    let binding = driver::binding(id, NetworkKey::Default, mac, &host, &endpoint.addresses)?;
+    let binding = network::binding(id, NetworkKey::Default, mac, &host, &endpoint.addresses)?;
     // Others learn where it is from what it sends, if not from this.
     let _ = register_binding(router, &binding).await;
     Ok(true)

@@ -21,10 +21,10 @@
 mod adopt;
 mod call;
 mod docker_network;
-mod driver;
 mod ipam;
 mod known;
 mod link;
+mod network;
 mod network_options;
 mod pool;
 mod protocol;
@@ -53,7 +53,7 @@ use pool::Pool;
 use reserved_addresses::ReservedAddresses;
 pub use swarm::Role;
 use upkeep::Checks;
-pub use upkeep::{READY, keep};
+pub use upkeep::{READY, maintain};
 
 /// How long dockerd waits for an answer at most.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -53,7 +53,7 @@ impl Plugin {
 }
 
 /// Runs maintenance for the life of the process. If a name is given, Docker gets a weft network of that name.
-pub async fn keep(plugin: Arc<Plugin>, docker_network: Option<&'static str>) {
+pub async fn maintain(plugin: Arc<Plugin>, docker_network: Option<&'static str>) {
     let mut upkeep = Upkeep {
         plugin: &plugin,
         docker_network,
