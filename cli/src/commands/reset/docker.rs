@@ -36,9 +36,13 @@ pub(super) async fn end_plugin(
         Ok(docker) => {
             notes.extend(containers_left(&docker).await);
             let removed = remove_docker_network(network, &docker).await;
-            notes.extend(removed.err().map(|error| kept(network, &error.to_string())));
+            notes.extend(
+                removed
+                    .err()
+                    .map(|error| not_removed(network, &error.to_string())),
+            );
         }
-        Err(error) => notes.push(kept(network, &error.to_string())),
+        Err(error) => notes.push(not_removed(network, &error.to_string())),
     }
     for driver in weave_name::drivers(weave) {
         let link = socket.with_file_name(format!("{driver}.sock"));
@@ -50,7 +54,7 @@ pub(super) async fn end_plugin(
     Ok(notes)
 }
 
-fn kept(network: &str, why: &str) -> String {
+fn not_removed(network: &str, why: &str) -> String {
     format!(
         "Docker keeps its network {network}: {why}; remove it with `docker network rm {network}` after the next `weft launch`"
     )
@@ -64,10 +68,10 @@ async fn containers_left(docker: &Path) -> Option<String> {
         docker.containers_on(is_our_driver).await
     };
     let found = timeout(LIST_TIMEOUT, look).await.ok()?.ok()?;
-    let listed = found
+    let listed: Vec<_> = found
         .iter()
-        .map(|(network, names)| format!("{} ({network})", names.join(", ")));
-    let listed: Vec<_> = listed.collect();
+        .map(|(network, names)| format!("{} ({network})", names.join(", ")))
+        .collect();
     (!listed.is_empty()).then(|| {
         format!(
             "these containers are on Docker networks of weft's: they have lost that interface, and start again only after the next `weft launch`: {}. To have one start without weft: `docker stop CONTAINER`, then `docker network disconnect NETWORK CONTAINER`",

@@ -171,9 +171,12 @@ async fn lock(state_dir: &Path) -> anyhow::Result<Option<File>> {
         opened => opened.with_context(|| format!("cannot open {}", path.display()))?,
     };
     let is_held = |error: &io::Error| error.kind() == ErrorKind::WouldBlock;
-    let take = || match try_lock(&lock)? {
-        true => Ok(()),
-        false => Err(ErrorKind::WouldBlock.into()),
+    let take = || {
+        if try_lock(&lock)? {
+            Ok(())
+        } else {
+            Err(ErrorKind::WouldBlock.into())
+        }
     };
     match retry_while_busy(is_held, take).await {
         Ok(()) => Ok(Some(lock)),
@@ -495,8 +498,10 @@ mod tests {
         assert!(end_router(&client, &args).await.unwrap().is_empty());
         let kept = set_aside(dir.path()).unwrap().unwrap();
         remove_state(dir.path()).unwrap();
-        let left = fs::read_dir(dir.path()).unwrap();
-        let left: Vec<_> = left.map(|entry| entry.unwrap().path()).collect();
+        let left: Vec<_> = fs::read_dir(dir.path())
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .collect();
         assert_eq!(left.len(), 1, "{left:?}");
         assert!(kept.contains(&left[0].display().to_string()), "{kept}");
     }
