@@ -112,7 +112,9 @@ pub async fn watch(
         let mut seen: Vec<FlowRecord> = Vec::new();
         tokio::select! {
             Some(frame) = frames.next() => {
-                let found = flows.handle(&frame.bytes, Instant::now()).filter(|(flow, _)| is_wanted(flow, &who, args.port));
+                let found = flows
+                    .handle(&frame.bytes, Instant::now())
+                    .filter(|(flow, _)| is_wanted(flow, &who, args.port));
                 seen.extend(found.map(|(flow, verdict)| names.seen(&flow, verdict)));
             }
             Some(explained) = reasons.join_next() => seen.extend(explained),
