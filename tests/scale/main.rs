@@ -22,7 +22,6 @@
 
 #[path = "../netns/api_server.rs"]
 mod api_server;
-#[path = "../sim/src/bounds.rs"]
 mod bounds;
 #[path = "../netns/callers.rs"]
 mod callers;

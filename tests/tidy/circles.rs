@@ -19,7 +19,11 @@ fn no_modules_need_each_other() {
         let program = path.ends_with("src/main.rs") && !path.with_file_name("lib.rs").exists();
         path.ends_with("src/lib.rs") || program
     };
-    let roots = crates.iter().filter(is_root);
+    // The simulation is test code, like the modules that `modules` leaves out.
+    let simulation = crate::root().join("tests/sim");
+    let roots = crates
+        .iter()
+        .filter(|path| is_root(path) && !path.starts_with(&simulation));
     let mut found = Vec::new();
     for root in roots {
         let folder = root.parent().unwrap();

@@ -326,13 +326,14 @@ impl Peer {
                 self.derived.stale.rules = true;
             }
             Event::Renewed => self.derived.stale.state = true,
-            Event::Trouble(trouble @ Trouble::MacTableFull) => {
-                self.warnings.add(trouble.to_string())
+            Event::Trouble(trouble) => {
+                self.upkeep.troubles += 1;
+                match (&trouble, trouble.source()) {
+                    (Trouble::MacTableFull, _) => self.warnings.add(trouble.to_string()),
+                    (_, Some(cause)) => warn!("{trouble}: {cause}"),
+                    (_, None) => warn!("{trouble}"),
+                }
             }
-            Event::Trouble(trouble) => match trouble.source() {
-                Some(cause) => warn!("{trouble}: {cause}"),
-                None => warn!("{trouble}"),
-            },
         }
     }
 

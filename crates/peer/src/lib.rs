@@ -151,6 +151,8 @@ struct Upkeep {
     host_name: Option<weft_wire::Nickname>,
     /// Connections that ended after they were established.
     terminations: u64,
+    /// How often the mesh has reported trouble.
+    troubles: u64,
     is_stopping: bool,
 }
 
@@ -199,6 +201,7 @@ impl Peer {
                 ended: BTreeSet::new(),
                 host_name: None,
                 terminations: 0,
+                troubles: 0,
                 is_stopping: false,
             },
             warnings,

@@ -121,7 +121,7 @@ fn page() -> Result<(), String> {
     cargo("page", "test --workspace --locked --test page").run()
 }
 
-/// The simulated cluster, see `tests/cluster.rs`.
+/// The simulated cluster, see `tests/sim`.
 fn sim(more: &[&str]) -> Result<(), String> {
     Step::new("sim", build_sim()?).args(more).run_untimed()
 }

@@ -14,7 +14,7 @@ use crate::{install_packages, prometheus};
 
 /// The test programs that compute for long, and neither wait nor look at the clock.
 const COMPUTING: &[&str] = &[
-    "cluster",
+    "sim",
     "weft_router::frames",
     "weft_gossip",
     "weft_ipam",

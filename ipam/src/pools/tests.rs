@@ -1,4 +1,4 @@
-//! Tests of [`Pools`] alone; those of whole peers are in `tests/cluster/pools.rs`.
+//! Tests of [`Pools`] alone; those of whole peers are in `tests/sim/src/pools.rs`.
 
 use std::net::Ipv4Addr;
 

@@ -1,5 +1,5 @@
 //! Why the silence of peers is counted anew: what goes wrong otherwise, with the network cut at the worst
-//! moments. The other rules of the electors are tested in `tests/cluster/decisions.rs`.
+//! moments. The other rules of the electors are tested in `tests/sim/src/decisions.rs`.
 //!
 //! Peers 0, 1, ... are the electors, the last one is an observer that owns a range.
 

@@ -6,7 +6,6 @@ use crate::chaos::chaos;
 use crate::decisions::decisions;
 use crate::peer::Settings;
 use crate::reclaim::reclaim;
-use crate::seeds::outcome;
 use crate::world::World;
 
 /// The rule that is switched off.
@@ -87,7 +86,6 @@ impl Broken {
     }
 
     /// What the rule says.
-    #[allow(dead_code, reason = "the command's help is printed by the crate `sim`")]
     pub(crate) fn meaning(self) -> &'static str {
         match self {
             Self::Nothing => "every rule stands",
@@ -112,7 +110,8 @@ impl Broken {
     }
 
     /// How a run says that the rule is missing.
-    pub(crate) fn symptoms(self) -> &'static [&'static str] {
+    #[cfg(test)]
+    fn symptoms(self) -> &'static [&'static str] {
         match self {
             Self::Nothing => &[],
             Self::NoBarrier => &["is used by", "speak from"],
@@ -134,6 +133,7 @@ impl Broken {
     }
 
     /// The last digit of the seeds whose [`story`] most likely shows that the rule is missing.
+    #[cfg(test)]
     fn likely_story(self) -> u64 {
         match self {
             Self::Nothing | Self::NoBarrier | Self::LoudConflicts => 0,
@@ -150,6 +150,14 @@ impl Broken {
             | Self::NoOutcome
             | Self::ForgetfulElector => 3,
             Self::NoReplayWindow => 5,
+        }
+    }
+
+    /// The rule that peers do not keep.
+    pub(crate) fn of_peer(self) -> Option<weft_peer::Rule> {
+        match self {
+            Self::NoBarrier => Some(weft_peer::Rule::Barrier),
+            _ => None,
         }
     }
 
@@ -177,6 +185,7 @@ impl Broken {
 }
 
 /// Of ten seeds so many tell a narrow story.
+#[cfg(test)]
 const NARROW: u64 = 4;
 
 /// What a seed stands for: mostly faults of all kinds, now and then one narrow story.
@@ -194,6 +203,7 @@ pub(crate) fn story(seed: u64, broken: Broken) -> World {
 fn meeting(seed: u64, broken: Broken) -> World {
     let mut world = World::new(seed);
     world.is_story = true;
+    world.broken = broken;
     for n in 0..2 {
         let mut settings = Settings::new(n);
         settings.pools = vec!["10.32.0.0/28".parse().unwrap()];
@@ -204,7 +214,6 @@ fn meeting(seed: u64, broken: Broken) -> World {
     if world.chance(500) {
         world.net.weather.message_loss = 400;
     }
-    world.broken = broken;
     for n in [0, 1, 0, 1, 0, 1, 0, 1] {
         world.launch(n);
     }
@@ -247,13 +256,14 @@ fn flapping(seed: u64, broken: Broken) -> World {
 }
 
 /// The first run that fails in the way the missing rule makes it fail; told as an error if none does.
-pub(crate) fn find_out(broken: Broken, seeds: u64) -> Result<(u64, String), String> {
+#[cfg(test)]
+fn find_out(broken: Broken, seeds: u64) -> Result<(u64, String), String> {
     let rule = broken.rule();
     // After the likely story come the narrow ones, which are the shortest.
     let mut order: Vec<u64> = (0..seeds).collect();
     order.sort_by_key(|seed| (seed % 10 != broken.likely_story(), seed % 10 >= NARROW));
     for seed in order {
-        if let Err(why) = outcome(|| story(seed, broken)) {
+        if let Err(why) = crate::seeds::outcome(|| story(seed, broken)) {
             let expected = broken.symptoms().iter().any(|words| why.contains(words));
             return match expected {
                 true => Ok((seed, why)),

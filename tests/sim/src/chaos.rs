@@ -22,6 +22,7 @@ pub(crate) fn chaos(seed: u64, broken: Broken) -> World {
     world.net.weather.message_loss = world.random(100);
     world.net.weather.delay_ms = 1 + world.random(100);
     world.crashes = world.random(2) * 40;
+    world.wear_hosts();
     world.wrong_clocks = world.chance(300);
     let (told, discovery) = (world.random(1000), world.chance(700));
     // Small ones, which run short of addresses, and one as large as they are in practice.
@@ -80,7 +81,8 @@ fn something_happens(world: &mut World) {
                 world.remove(c);
             }
         }
-        22..58 => talk(world),
+        22..55 => talk(world),
+        55..58 => world.trouble_disk(a),
         58..64 => world.connect(a, b),
         64..78 => cut_something(world, a, b),
         78..86 => world.net.heal(),
@@ -209,7 +211,7 @@ fn is_reached_by_all(world: &World, a: usize) -> bool {
     world.peers[a].up.is_some()
         && others.all(|n| {
             let up = world.peers[n].up.as_ref();
-            up.is_none_or(|up| up.router.routes().unicast.contains_key(&name))
+            up.is_none_or(|up| up.router().routes().unicast.contains_key(&name))
         })
 }
 
@@ -227,7 +229,7 @@ fn run_a_copy(world: &mut World, a: usize, b: usize) {
 
 /// The faults are over, and everybody is told of somebody.
 fn mend(world: &mut World) {
-    world.crashes = 0;
+    world.mend_hosts();
     world.net.heal();
     world.net.weather.loss = 0;
     world.net.weather.dial_failures = 0;

@@ -6,6 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use weft_peer::Now;
+
 use crate::world::World;
 
 #[derive(Debug, Clone, Copy)]
@@ -60,6 +62,17 @@ impl World {
         self.start + clock.shows(self.now - self.start)
     }
 
+    /// The same by all clocks of its host.
+    pub(crate) fn now_at(&self, n: usize) -> Now {
+        let (clock, instant) = (self.peers[n].clock, self.clock(n));
+        let uptime = instant - self.start;
+        Now {
+            instant,
+            unix: Duration::from_secs(STARTED - clock.late) + uptime - clock.ahead,
+            uptime,
+        }
+    }
+
     /// When it is this late by a peer's clock.
     pub(crate) fn by_our_clock(&self, n: usize, theirs: Instant) -> Instant {
         let clock = self.peers[n].clock;
@@ -68,6 +81,8 @@ impl World {
 }
 
 const RIGHT: u32 = 1000;
+/// When every simulation begins, in Unix seconds.
+const STARTED: u64 = 1_800_000_000;
 
 #[test]
 fn a_deadline_has_come_when_the_world_gets_there() {

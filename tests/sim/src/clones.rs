@@ -24,17 +24,17 @@ fn a_clone_with_neighbours_of_its_own_steps_back_and_the_first_stays_known() {
     let (mut away, mut know) = (0, BTreeSet::new());
     for _ in 0..600 {
         world.run_ms(500);
-        let neighbour = &world.peers[1].up().router;
+        let neighbour = world.peers[1].up().router();
         assert!(neighbour.neighbours().contains(&first), "the first is kept");
         let far = &world.peers[2].up();
-        let via = far.router.routes().unicast.get(&first).copied();
+        let via = far.router().routes().unicast.get(&first).copied();
         away += u32::from(via != Some(world.peers[1].name));
         let names = far.names.records().filter(|record| record.origin == first);
         assert_eq!(names.count(), 1, "its name is never withdrawn");
         know.extend(
             [0, clone]
                 .into_iter()
-                .filter(|n| world.peers[*n].up().duplicate().is_some()),
+                .filter(|n| world.peers[*n].up().mesh().duplicate().is_some()),
         );
     }
     // The clone comes back once a minute, to see whether it is the only one.
@@ -51,12 +51,12 @@ fn a_clone_with_neighbours_of_its_own_steps_back_and_the_first_stays_known() {
     assert!(
         world.peers[0]
             .up()
-            .router
+            .router()
             .routes()
             .unicast
             .contains_key(&mended)
     );
-    assert!(world.peers[2].up().router.neighbours().contains(&mended));
+    assert!(world.peers[2].up().router().neighbours().contains(&mended));
 }
 
 #[test]
@@ -69,21 +69,23 @@ fn a_clone_beside_the_first_is_refused_and_takes_nobody_down() {
     world.run_secs(5);
     let clone = world.add_clone(1, Settings::new(3).to(0).to(1));
     let first = world.peers[1].name;
+    let mut said = [BTreeSet::new(), BTreeSet::new()];
     for _ in 0..240 {
         world.run_ms(500);
+        said[0].extend(world.complaints(1));
+        said[1].extend(world.complaints(clone));
         for n in [0, 2] {
             let up = world.peers[n].up();
-            assert!(up.router.neighbours().contains(&first), "n{n}");
+            assert!(up.router().neighbours().contains(&first), "n{n}");
             let names = up.names.records().filter(|record| record.origin == first);
             assert_eq!(names.count(), 1, "n{n}");
         }
-        assert_eq!(world.peers[1].up().router.neighbours().len(), 2);
+        assert_eq!(world.peers[1].up().router().neighbours().len(), 2);
     }
-    assert!(world.peers[clone].up().router.neighbours().is_empty());
-    let links = world.peers[0].up().router.published_links(|_| Some(6783));
+    assert!(world.peers[clone].up().router().neighbours().is_empty());
+    let links = world.peers[0].up().router().published_links(|_| Some(6783));
     assert_eq!(links[&first].address.to_string(), "10.0.0.2:6783");
-    for n in [1, clone] {
-        let said = &world.model.refusals[&n];
+    for said in said {
         assert!(
             said.iter().any(|text| text.contains("same key")),
             "{said:?}"

@@ -1,10 +1,11 @@
-//! Frames in and out of one peer: the crate `dataplane` and `src/node/forwarding.rs`, a call at a time.
+//! Frames in and out of one peer: the crate `dataplane` and `src/daemon/forwarding.rs`, a call at a time.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use weft_ipam::{Addr, Allocator};
+use weft_peer::Input;
 use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::flood::DuplicateFilter;
@@ -83,7 +84,7 @@ impl World {
         let silenced = self.broken != Broken::LoudConflicts;
         let up = self.peers[n].up.as_mut().unwrap();
         up.stale = false;
-        let links = up.router.own_links();
+        let links = up.router().own_links();
         let established = |peer| links.get(peer).is_some_and(|link| link.established);
         let sessions = up.sessions.values().filter(|s| established(&s.peer));
         let neighbours: BTreeMap<_, _> = sessions
@@ -96,24 +97,19 @@ impl World {
                 (s.peer, egress)
             })
             .collect();
-        let routes = up.router.routes();
+        let routes = up.router().routes();
         let to = |peer: &PeerName| neighbours.get(peer).cloned();
         let next_hops = routes.unicast.iter();
         let next_hops = next_hops.filter_map(|(peer, via)| Some((*peer, to(via)?)));
         let flood = routes.flood().iter();
         let flood = flood.map(|(origin, via)| (*origin, via.iter().filter_map(to).collect()));
-        let unsettled = up.ipam.iter().flat_map(Allocator::unsettled_list);
+        let unsettled = up.ipam().iter().flat_map(Allocator::unsettled_list);
         let unsettled = unsettled.map(|u| u.addr);
-        let conflicts = up.ipam.iter().flat_map(Allocator::conflicts);
-        let mut conflicts: Vec<IpAddr> = conflicts
-            .filter(|_| silenced)
-            .map(|conflict| conflict.addr.into())
-            .collect();
-        conflicts.sort_unstable();
+        let conflicts = if silenced { up.conflicts() } else { Vec::new() };
         up.forwarding = Forwarding {
             conflicts,
             unsettled: unsettled.collect(),
-            macs: up.macs().table().view(),
+            macs: up.mesh().macs().table().view(),
             next_hops: next_hops.collect(),
             flood: flood.collect(),
             neighbours,
@@ -138,9 +134,7 @@ impl World {
                     source: us,
                     destination,
                 };
-                let now = self.clock(n);
-                let router = &mut self.peers[n].up.as_mut().unwrap().router;
-                router.handle_demand(destination, now);
+                self.input(n, Input::Demand(destination));
                 self.forward(n, header, bytes)
             }
             Captured::Flood => {
@@ -184,7 +178,7 @@ impl World {
         let accepts = accepts.then_some(()).ok_or(DropReason::NotReady);
         match message {
             Message::Heartbeat(heartbeat) => {
-                up.router.handle_heartbeat(conn, from, heartbeat, now);
+                self.input(n, Input::Heartbeat(conn, from, heartbeat));
                 if let Some(answer) = heartbeat.answer() {
                     self.answer(n, conn, from, &answer.emit());
                 }
@@ -193,7 +187,7 @@ impl World {
             Message::Probe(probe) => {
                 match probe.answer() {
                     Some(answer) => self.answer(n, conn, from, &answer.emit()),
-                    None => up.router.handle_probed(conn, probe, now),
+                    None => self.input(n, Input::Probed(conn, probe)),
                 }
                 Ok(())
             }
@@ -322,20 +316,18 @@ impl World {
 
     /// A frame came from there: learned if the table does not have it so.
     fn see(&mut self, n: usize, mac: MacAddr, at: PeerName) {
-        let (now, us) = (self.clock(n), self.peers[n].name);
-        let up = self.peers[n].up.as_mut().unwrap();
-        let location = match at == us {
-            true => Location::Local,
-            false => Location::Peer(at),
+        let location = if at == self.peers[n].name {
+            Location::Local
+        } else {
+            Location::Peer(at)
         };
-        if up.forwarding.macs.is_news(Network::DEFAULT, mac, location) {
-            up.handle_sighting((Network::DEFAULT, mac), location, now);
-            if up.take_forwarding_change() {
-                self.replace_forwarding(n);
-            }
-            // What else follows from it does so as soon as there is time.
-            let soon = self.now;
-            self.set_due(n, Some(soon));
+        if self.peers[n]
+            .up()
+            .forwarding
+            .macs
+            .is_news(Network::DEFAULT, mac, location)
+        {
+            self.input(n, Input::Sighting((Network::DEFAULT, mac), location));
         }
     }
 }

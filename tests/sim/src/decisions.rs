@@ -9,7 +9,8 @@ use std::time::Duration;
 use weft_ipam::{Addr, Allocator, Init, Saved, Times};
 
 use crate::broken::Broken;
-use crate::peer::{Disk, Settings};
+use crate::disk::Disk;
+use crate::peer::Settings;
 use crate::world::World;
 
 /// Shorter than the real ones in the same proportion.
@@ -152,7 +153,7 @@ impl Story {
 
     fn allocator(&self, role: usize) -> &Allocator {
         let up = self.world.peers[self.cast[role]].up();
-        up.ipam.iter().next().unwrap()
+        up.ipam().iter().next().unwrap()
     }
 
     /// Joins all within each of these groups, and nobody else.

@@ -1,98 +1,119 @@
-//! Carries out what a peer wants, on simulated streams and disks, as `src/node/effects.rs` does on a host.
+//! Carries out what a peer wants, on simulated streams, disks and kernels, as `src/daemon/` does on a host.
 //!
 //! Invariant: effects are carried out in the order the peer gave them, and a crash may come between any two.
 
-use std::net::IpAddr;
+use std::time::Duration;
 
-use weft_dns::{Filter, Name};
-use weft_ipam::{ContainerId, Event as IpamEvent};
-use weft_peer::Effect;
-use weft_router::frames::macs::local::Port;
+use weft_desired::Report;
+use weft_peer::{Effect, Input};
+use weft_router::Event;
 use weft_router::frames::session::{RecvSession, SendSession};
-use weft_router::{Datapath, Event, FastDatapathEvent};
 
 use crate::broken::Broken;
 use crate::dataplane::Receiver;
 use crate::peer::{Session, Up};
-use crate::world::World;
+use crate::world::{Delivery, World};
 
 impl World {
+    /// Gives a peer an input if it is up, and carries out what follows.
+    pub(crate) fn tell(&mut self, n: usize, input: Input) {
+        self.input(n, input);
+        self.work(n);
+    }
+
+    /// The same, for a caller that carries out the effects itself.
+    pub(crate) fn input(&mut self, n: usize, input: Input) {
+        let now = self.now_at(n);
+        if let Some(up) = &mut self.peers[n].up {
+            up.handle(input, now);
+        }
+    }
+
     /// Carries out effects until this peer has none left.
     pub(crate) fn work(&mut self, n: usize) {
-        let now = self.clock(n);
+        let now = self.now_at(n);
         while let Some(effect) = self.peers[n].up.as_mut().and_then(|up| up.poll_effect(now)) {
-            // What the allocator wants is rarer than what the router wants, and matters more.
-            let crashes = match effect {
-                Effect::Ipam(_) => 20 * self.crashes,
-                _ => self.crashes,
+            // What rests on the disk is rarer than what the router wants, and matters more.
+            let weight = match effect {
+                Effect::Save(_) | Effect::Release(_) | Effect::Reply(..) => 20,
+                _ => 1,
             };
-            if crashes > 0 && self.random(100_000) < crashes {
-                return self.crash(n, &effect);
+            if self.is_crashing(weight) {
+                self.up(n).writer.is_writing |= matches!(effect, Effect::Save(_));
+                return self.crash(n, "killed before an effect");
             }
             self.on_effect(n, effect);
         }
-        let deadline = self.peers[n].deadline(now);
-        let due = deadline.map(|(at, _)| self.by_our_clock(n, at));
-        self.set_due(n, due);
         let Some(up) = &mut self.peers[n].up else {
             return;
         };
-        let sent = up.gossip_counters().bytes;
+        up.writer.end_round();
+        assert_eq!(
+            up.troubles(),
+            0,
+            "n{n} has logged trouble with what peers send"
+        );
+        let sent = up.mesh().gossip_counters().bytes;
         self.net.carried.gossip +=
             sent.saturating_sub(std::mem::replace(&mut up.gossip_sent, sent));
-        if up.take_name_change() {
-            up.copy_names(self.broken);
-        }
-        up.stale |= up.take_forwarding_change();
+        let (due, is_stale) = (up.poll_timeout(now).0, up.stale);
+        self.set_due(n, Some(self.by_our_clock(n, due)));
         // Where only costs are of interest no frames are sent.
-        if up.stale && !self.unchecked {
-            self.replace_forwarding(n);
+        if !self.unchecked {
+            self.note_conflicts(n);
+            if is_stale {
+                self.replace_forwarding(n);
+            }
         }
     }
 
-    fn crash(&mut self, n: usize, lost: &Effect) {
-        if matches!(lost, Effect::Ipam(event) if matches!(**event, IpamEvent::Persist(_))) {
-            self.fault("write lost");
-        }
-        self.fault("killed before an effect");
+    /// Whether a peer crashes at a point that is `weight` times as likely as others.
+    pub(crate) fn is_crashing(&mut self, weight: u64) -> bool {
+        self.crashes > 0 && self.random(100_000) < weight * self.crashes
+    }
+
+    pub(crate) fn crash(&mut self, n: usize, fault: &'static str) {
+        self.fault(fault);
         let silently = self.chance(500);
         self.kill(n, silently);
-        let down = std::time::Duration::from_millis(self.random(5_000));
-        self.later(down, crate::world::Delivery::Start(n));
-    }
-
-    fn up(&mut self, n: usize) -> &mut Up {
-        self.peers[n].up.as_mut().unwrap()
+        let down = Duration::from_millis(self.random(5_000));
+        self.later(down, Delivery::Start(n));
     }
 
     fn on_effect(&mut self, n: usize, effect: Effect) {
-        let now = self.clock(n);
         match effect {
             Effect::Router(event) => self.on_router(n, event),
-            Effect::Ipam(event) => self.on_ipam(n, *event),
-            Effect::KeepNames => {
-                let names = self.up(n).peer.names().own().cloned().collect();
-                self.peers[n].disk.names = names;
-            }
-            // All containers of a host are at one bridge, and that has no other port.
-            Effect::FindPorts(keys) => {
-                for key in keys {
-                    self.up(n).handle_port(key, Some(Port(1)), now);
+            Effect::Save(changes) => self.begin_write(n, *changes),
+            Effect::SaveNeighbours(neighbours) => self.save_neighbours(n, neighbours),
+            Effect::Release(message) => {
+                self.check_release(n);
+                if self.chance(self.net.weather.message_loss) {
+                    self.fault("message lost");
+                } else {
+                    self.input(n, Input::Send(message));
                 }
             }
-            Effect::CaughtUp(peer) => self.up(n).handle_enforced(peer, now),
-            Effect::Renewed(generation) => self.peers[n].disk.generation = generation,
-            Effect::Trouble(trouble) => panic!("n{n}: {trouble}"),
-            // There is no bridge to be told, and the cluster has neither networks nor other passwords.
-            Effect::Place(_)
-            | Effect::Published(..)
-            | Effect::Withdrawn(..)
-            | Effect::Forget(_) => {}
+            Effect::Reply(ticket, result) => self.on_reply(n, ticket, result),
+            Effect::Reconcile => self.reconcile(n),
+            // All containers of a host are at one bridge, and that has no other port.
+            Effect::FindPorts(macs) => {
+                for (network, mac) in macs {
+                    self.input(n, Input::Kernel(Report::Learned(network, mac, Some(1))));
+                }
+            }
+            Effect::Forwarding => self.up(n).stale = true,
+            Effect::Names => {
+                let broken = self.broken;
+                self.up(n).copy_names(broken);
+            }
+            // Nobody trusts anybody here: routers carry all frames.
+            Effect::ProbeVxlan(..) => panic!("a probe of the fast datapath without trust"),
+            // There is no bridge to be told, no container is a bare process, and none is of a Compose project.
+            Effect::Place(..) | Effect::FindEnded(_) | Effect::Clients(_) => {}
         }
     }
 
     fn on_router(&mut self, n: usize, event: Event) {
-        let now = self.clock(n);
         match event {
             Event::Dial { conn, target } => self.dial(self.end(n, conn), &target),
             Event::Transmit { conn, bytes } => self.transmit(self.end(n, conn), bytes),
@@ -143,87 +164,9 @@ impl World {
                 up.receivers.retain(|_, receiver| receiver.conn != conn);
                 up.stale = true;
             }
-            Event::Connected { peer, .. } => {
-                if self.broken == Broken::NoBarrier {
-                    self.up(n).router.set_synced(peer, now);
-                }
-            }
-            Event::TargetsChanged => {
-                let targets = self.up(n).router.targets();
-                let targets = targets.into_iter().map(|t| t.target.to_string());
-                self.peers[n].disk.targets = targets.collect();
-            }
-            Event::Refused { text, .. } => self.model.note_refusal(n, text),
-            // Nobody trusts anybody here: routers carry all frames.
-            Event::FastDatapath { event, .. } => match event {
-                FastDatapathEvent::Use { datapath, .. } => assert_eq!(datapath, Datapath::Router),
-                FastDatapathEvent::Admit(_)
-                | FastDatapathEvent::Revoke
-                | FastDatapathEvent::Probe { .. } => {
-                    panic!("{event:?} without trust")
-                }
-            },
             // Frames are small here.
             Event::Limit { .. } => {}
-            Event::Established { .. } | Event::Disconnected { .. } => {}
-            Event::Message { .. }
-            | Event::Gossip { .. }
-            | Event::LinksChanged
-            | Event::RoutesChanged => panic!("{event:?} is the peer's own business"),
-        }
-    }
-
-    fn on_ipam(&mut self, n: usize, event: IpamEvent) {
-        let now = self.clock(n);
-        match event {
-            IpamEvent::Persist(saved) => {
-                if self.broken != Broken::ForgetfulDisk {
-                    let pools = &mut self.peers[n].disk.pools;
-                    pools.insert(saved.pool, saved.emit());
-                }
-            }
-            IpamEvent::Answer { id, result } => self.note_answer(n, id, result),
-            IpamEvent::Send { to, bytes } => {
-                let lost = self.net.weather.message_loss;
-                if self.chance(lost) {
-                    self.fault("message lost");
-                } else {
-                    // No way there is like a message that is lost on the way.
-                    let _ = self.up(n).router.send(to, bytes, now);
-                }
-            }
-            IpamEvent::Forget(pool) => {
-                self.peers[n].disk.pools.remove(&pool);
-            }
-            IpamEvent::Conflict {
-                container, addr, ..
-            } => self.model.note_conflict(n, &container, addr),
-            IpamEvent::Joined(_) => {}
-            IpamEvent::Announce { .. } | IpamEvent::Synced { .. } => {
-                panic!("{event:?} is the peer's own business")
-            }
-        }
-    }
-
-    pub(crate) fn add_name(&mut self, n: usize, name: Name, container: &ContainerId, addr: IpAddr) {
-        let now = self.clock(n);
-        if let Some(up) = &mut self.peers[n].up {
-            up.peer
-                .add_name(name, container.as_str(), addr, now)
-                .unwrap();
-            self.work(n);
-        }
-    }
-
-    pub(crate) fn remove_names(&mut self, n: usize, container: &ContainerId) {
-        let filter = Filter {
-            container: Some(container.as_str().to_owned()),
-            ..Filter::default()
-        };
-        let now = self.clock(n);
-        if let Some(up) = &mut self.peers[n].up {
-            up.peer.remove_names(&filter, now);
-            self.work(n);
+            event => panic!("{event:?} is the peer's own business"),
         }
     }
 }
@@ -231,9 +174,13 @@ impl World {
 impl Up {
     /// Has the resolver answer from the names as they are.
     fn copy_names(&mut self, broken: Broken) {
-        let mut names = self.peer.names().clone();
+        let mut names = self.mesh().names().clone();
         if broken == Broken::StickyNames {
-            for record in self.names.records().filter(|r| r.origin != self.us) {
+            for record in self
+                .names
+                .records()
+                .filter(|r| r.origin != self.mesh().name())
+            {
                 names.set(record.clone()).unwrap();
             }
         }

@@ -1,62 +1,55 @@
 //! Whole peers on a simulated network: the main test of weft.
 //!
-//! Each peer is the one that the product runs (the crate `peer`), with the real switch decision and real sealed
-//! packets. What is around it is simulated:
-//! one clock that jumps from event to event, TCP and UDP that are late, lossy, cut or one-way, disks,
-//! and crashes. Everything random comes from one seed, so a run can be
-//! repeated exactly.
+//! Each peer is the one that the product runs (the crate `peer`), with the real switch decision and real sealed packets.
+//! What is around it is simulated: clocks that jump from event to event, TCP and UDP that are late, lossy, cut or one-way,
+//! disks that are slow or full, kernels that take their time, and crashes. Everything random comes from one seed, so a run
+//! can be repeated exactly.
 //!
-//! * `world.rs`: the clock, what is on its way, starting and stopping peers.
-//! * `underlay.rs`: TCP pipes and UDP datagrams, and what is wrong with them.
-//! * `peer.rs`: one peer and its disk; `effects.rs`: what it wants of its host, as in `src/node/effects.rs`.
-//! * `dataplane.rs`: frames in and out, as in the crate `dataplane`.
-//! * `model.rs`: what must be true at any moment; `settled.rs`: what must be true once all is quiet.
-//! * `scenarios.rs`, `sparse.rs`, `liveness.rs`, `clones.rs`, `pools.rs`: single stories. `chaos.rs`: faults of all kinds; `reclaim.rs`: peers that die; `decisions.rs`: stories of those that only seem to; `broken.rs`: the same
-//!   with a rule switched off; `seeds.rs`: many such runs, counted.
+//! * The hosts: `world` has the time and all that is on its way, `peer` one host, and `effects` what its peer wants of it.
+//!   `underlay`, `dataplane`, `disk`, `kernel` and `clock` carry that out, and `commands` is the operator.
+//! * The checks: `model` has what must be true at any moment, and `settled` what must be true once all is quiet.
+//! * The stories that a seed tells: `chaos`, `reclaim` and `decisions`. `broken` tells them with a rule switched off, and
+//!   `seeds` counts what came of many.
+//! * Single stories, as tests: `scenarios`, `sparse`, `liveness`, `clones` and `pools`.
 //!
-//! `cargo xtask sim` (the crate `sim`) runs the same with many more seeds, and one of them alone.
+//! `cargo xtask sim` runs many more seeds than the tests do, or one of them alone.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
     clippy::wildcard_enum_match_arm,
     clippy::print_stdout,
+    clippy::print_stderr,
     reason = "all of this is test"
 )]
 
-#[path = "cluster/broken.rs"]
 mod broken;
-#[path = "cluster/chaos.rs"]
 mod chaos;
-#[path = "cluster/clock.rs"]
 mod clock;
-#[path = "cluster/clones.rs"]
+#[cfg(test)]
 mod clones;
-#[path = "cluster/dataplane.rs"]
+mod commands;
 mod dataplane;
-#[path = "cluster/decisions.rs"]
 mod decisions;
-#[path = "cluster/effects.rs"]
+mod disk;
 mod effects;
-#[path = "cluster/liveness.rs"]
+mod kernel;
+#[cfg(test)]
 mod liveness;
-#[path = "cluster/model.rs"]
 mod model;
-#[path = "cluster/peer.rs"]
 mod peer;
-#[path = "cluster/pools.rs"]
+#[cfg(test)]
 mod pools;
-#[path = "cluster/reclaim.rs"]
+mod program;
 mod reclaim;
-#[path = "cluster/scenarios.rs"]
+mod scale;
+#[cfg(test)]
 mod scenarios;
-#[path = "cluster/seeds.rs"]
 mod seeds;
-#[path = "cluster/settled.rs"]
 mod settled;
-#[path = "cluster/sparse.rs"]
+#[cfg(test)]
 mod sparse;
-#[path = "cluster/underlay.rs"]
 mod underlay;
-#[path = "cluster/world.rs"]
 mod world;
+
+pub use program::run;

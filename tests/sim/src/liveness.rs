@@ -98,7 +98,7 @@ fn containers_and_routers_that_restart_are_known_everywhere_within_two_seconds()
     world.run_secs(2);
     for n in [0, 2, 3, 4] {
         assert_eq!(names_of(&world, n, 1), 1, "n{n}");
-        let router = &world.peers[n].up().router;
+        let router = world.peers[n].up().router();
         assert!(router.neighbours().contains(&world.peers[1].name), "n{n}");
     }
 }

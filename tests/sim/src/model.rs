@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
 use weft_dns::Domain;
-use weft_ipam::{Addr, Allocator, Answer, Cidr, ContainerId, RequestError, RequestId};
+use weft_ipam::{Addr, Allocator, Cidr, ContainerId};
+use weft_peer::Failure;
 use weft_wire::{Frame, MacAddr};
 
 use crate::world::World;
@@ -27,9 +28,9 @@ pub(crate) struct Model {
     pub(crate) holding: BTreeMap<(usize, ContainerId), Addr>,
     /// Containers that lost their address, and still try to speak from it.
     pub(crate) silenced: BTreeMap<(usize, ContainerId), Addr>,
-    pub(crate) asked: BTreeMap<(usize, RequestId), usize>,
-    pub(crate) errors: Vec<(usize, RequestError)>,
-    pub(crate) refusals: BTreeMap<usize, BTreeSet<String>>,
+    /// Containers that wait for an address.
+    pub(crate) asked: BTreeSet<usize>,
+    pub(crate) errors: Vec<(usize, Failure)>,
     pub(crate) drops: BTreeMap<usize, u64>,
     pub(crate) relayed: u64,
     pub(crate) conflicts: u64,
@@ -55,6 +56,17 @@ pub(crate) struct Container {
     pub(crate) mac: MacAddr,
     /// Where its address is to come from, if not from the default pool.
     pub(crate) subnet: Option<Cidr>,
+}
+
+impl Container {
+    pub(crate) fn api_id(&self) -> weft_api::ContainerId {
+        weft_api::ContainerId::new(self.id.as_str()).unwrap()
+    }
+}
+
+/// The host's end of a container's interface.
+pub(crate) fn port(c: usize) -> String {
+    format!("veth{c}")
 }
 
 pub(crate) fn domain() -> Domain {
@@ -87,10 +99,6 @@ impl Model {
         self.holding.get(&self.who(c)).copied()
     }
 
-    pub(crate) fn is_asked(&self, c: usize) -> bool {
-        self.asked.values().any(|asked| *asked == c)
-    }
-
     /// Containers that run on a host.
     pub(crate) fn on(&self, host: usize) -> Vec<usize> {
         let all = 0..self.containers.len();
@@ -104,17 +112,15 @@ impl Model {
         self.silenced.retain(|(at, _), _| *at != n);
     }
 
-    pub(crate) fn note_conflict(&mut self, n: usize, container: &ContainerId, addr: Addr) {
-        let who = (n, container.clone());
-        if self.holding.remove(&who).is_some() {
-            self.silenced.insert(who, addr);
-            self.conflicts += 1;
-        }
-        self.recheck = true;
+    /// A container's request for an address has ended.
+    pub(crate) fn note_answer(&mut self, c: usize) {
+        self.asked.remove(&c);
+        (self.recheck, self.recheck_rings) = (true, true);
     }
 
-    pub(crate) fn note_refusal(&mut self, n: usize, text: String) {
-        self.refusals.entry(n).or_default().insert(text);
+    /// The host's ends of the interfaces of its containers.
+    pub(crate) fn ports(&self, host: usize) -> BTreeSet<String> {
+        self.on(host).into_iter().map(port).collect()
     }
 
     pub(crate) fn deliveries(&self, frame: usize, n: usize, run: u64) -> u64 {
@@ -123,34 +129,48 @@ impl Model {
 }
 
 impl World {
-    pub(crate) fn note_answer(
-        &mut self,
-        n: usize,
-        id: RequestId,
-        result: Result<Answer, RequestError>,
-    ) {
-        let asked = self.model.asked.remove(&(n, id));
-        let c = asked.expect("an answer to nothing, or a second one");
-        let (_, container) = self.model.who(c);
-        self.model.recheck = true;
-        self.model.recheck_rings = true;
-        match result {
-            Ok(Answer::Address { addr, .. }) => {
-                let held = self.peers[n].up().ipam.lookup(&container);
-                // It may have been lost again already; that is said next.
-                if held.iter().any(|(a, _)| *a == addr) && !self.model.gone.contains(&c) {
-                    self.model.holding.insert((n, container.clone()), addr);
-                    self.name_container(n, &container);
-                }
-            }
-            Ok(Answer::Claimed | Answer::Primed | Answer::Removed) => {}
-            Err(error) => self.model.errors.push((c, error)),
+    /// A container is told its address.
+    pub(crate) fn note_address(&mut self, c: usize, addr: Addr) {
+        self.model.note_answer(c);
+        let (n, container) = self.model.who(c);
+        let held = self.peers[n].up().ipam().lookup(&container);
+        // It may have been lost again already.
+        if held.iter().any(|(a, _)| *a == addr) && !self.model.gone.contains(&c) {
+            self.model.holding.insert((n, container), addr);
         }
+    }
+
+    /// Notes the containers of which a peer says that they have lost their addresses.
+    pub(crate) fn note_conflicts(&mut self, n: usize) {
+        for conflict in self.peers[n]
+            .up()
+            .ipam()
+            .iter()
+            .flat_map(Allocator::conflicts)
+        {
+            let who = (n, conflict.container.clone());
+            if self.model.holding.get(&who) == Some(&conflict.addr) {
+                self.model.holding.remove(&who);
+                self.model.silenced.insert(who, conflict.addr);
+                self.model.conflicts += 1;
+                self.model.recheck = true;
+            }
+        }
+    }
+
+    /// What a peer's status says of its connections, failed ones included.
+    #[cfg(test)]
+    pub(crate) fn complaints(&self, n: usize) -> Vec<String> {
+        let connections = self.peers[n].up().router().connections();
+        connections
+            .into_iter()
+            .map(|connection| connection.info)
+            .collect()
     }
 
     /// A peer came back: its containers, which went on without it, still have their addresses.
     pub(crate) fn check_kept(&self, n: usize) {
-        let ipam = &self.peers[n].up().ipam;
+        let ipam = self.peers[n].up().ipam();
         let held: BTreeSet<_> = ipam
             .holders()
             .map(|(c, addr, _)| (c.clone(), addr))
@@ -195,7 +215,7 @@ impl World {
         let statuses: BTreeMap<_, Vec<_>> = peers
             .iter()
             .map(|n| {
-                let pools = self.peers[*n].up().ipam.iter();
+                let pools = self.peers[*n].up().ipam().iter();
                 (*n, pools.map(Allocator::status).collect())
             })
             .collect();

@@ -1,37 +1,40 @@
 //! One peer: what it is told, what it has on its disk, and while it runs, its machines.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
-use weft_dns::{NameTable, Record};
-use weft_gossip::PeerInfo;
-use weft_ipam::{Cidr, Init, Pools, PoolsConfig, Rules, Saved, Times};
-use weft_peer::Macs;
+use weft_dns::NameTable;
+use weft_ipam::{Cidr, Init, Pools, Rules, Times};
+use weft_peer::{Config, DnsConfig, IpamConfig, MeshConfig, Rule, Start, Ticket, run_number};
 use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
 use weft_router::frames::session::SendSession;
-use weft_router::{Config, ConnId, Identity, Psk, Router, Target};
+use weft_router::{ConnId, Identity, Psk, Router};
 use weft_wire::control::Suite;
 use weft_wire::packet::ReceiverIndex;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
+use crate::broken::Broken;
 use crate::clock::Clock;
+use crate::commands::Request;
 use crate::dataplane::{Forwarding, Receiver};
+use crate::disk::{Disk, Drive, Writer};
+use crate::kernel::{Driver, Kernel};
 use crate::model::domain;
 use crate::underlay::PORT;
-use crate::world::{Delivery, MAINTENANCE_INTERVAL, World};
+use crate::world::World;
 
 /// What an operator would give on the command line.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     pub(crate) nickname: String,
     pub(crate) psk: Option<Psk>,
-    /// What the key was made from.
-    pub(crate) password: Option<&'static str>,
+    /// Peers with the same number have a password in common, and others must not connect.
+    pub(crate) network: usize,
     /// The default one first.
     pub(crate) pools: Vec<Cidr>,
     pub(crate) init: Init,
@@ -50,6 +53,8 @@ pub(crate) struct Peer {
     pub(crate) name: PeerName,
     pub(crate) clock: Clock,
     pub(crate) disk: Disk,
+    pub(crate) drive: Drive,
+    pub(crate) kernel: Kernel,
     /// Counts the runs, so that nothing meant for one reaches another.
     pub(crate) run: u64,
     /// Its host has no power.
@@ -59,21 +64,13 @@ pub(crate) struct Peer {
     pub(crate) due: Option<Instant>,
 }
 
-/// What survives: only what was written.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Disk {
-    /// The state of each pool.
-    pub(crate) pools: BTreeMap<Cidr, Vec<u8>>,
-    pub(crate) names: Vec<Record>,
-    pub(crate) targets: Vec<String>,
-    pub(crate) generation: u64,
-    pub(crate) stopped_cleanly: bool,
-}
-
 /// A run of a peer, and what its host has for it.
 pub(crate) struct Up {
-    pub(crate) us: PeerName,
     pub(crate) peer: weft_peer::Peer,
+    pub(crate) writer: Writer,
+    pub(crate) driver: Driver,
+    /// The commands that wait for their replies.
+    pub(crate) requests: BTreeMap<Ticket, Request>,
     /// The copy of the names that a resolver answers from.
     pub(crate) names: NameTable,
     /// Bytes of gossip so far.
@@ -84,6 +81,16 @@ pub(crate) struct Up {
     pub(crate) receivers: BTreeMap<ReceiverIndex, Receiver>,
     pub(crate) duplicates: DuplicateFilter,
     pub(crate) numbers: FloodNumber,
+}
+
+impl Up {
+    pub(crate) fn router(&self) -> &Router {
+        self.mesh().router()
+    }
+
+    pub(crate) fn ipam(&self) -> &Pools {
+        self.mesh().ipam()
+    }
 }
 
 impl Deref for Up {
@@ -111,7 +118,7 @@ impl Settings {
         Self {
             nickname: format!("n{n}"),
             psk: None,
-            password: None,
+            network: 0,
             pools: vec!["10.32.0.0/24".parse().unwrap()],
             init: Init::Consensus(None),
             conn_limit: 0,
@@ -137,6 +144,8 @@ impl Peer {
             identity,
             clock: Clock::RIGHT,
             disk: Disk::default(),
+            drive: Drive::default(),
+            kernel: Kernel::default(),
             run: 0,
             is_dark: false,
             up: None,
@@ -151,6 +160,8 @@ impl Peer {
             name: self.name,
             identity: self.identity.clone(),
             disk: self.disk.clone(),
+            drive: Drive::default(),
+            kernel: Kernel::default(),
             run: 0,
             clock: Clock::RIGHT,
             is_dark: false,
@@ -178,71 +189,52 @@ impl Peer {
         self.up.as_ref().unwrap()
     }
 
-    /// When its peer is to be called again, and why.
-    pub(crate) fn deadline(&self, now: Instant) -> Option<(Instant, &'static str)> {
-        let up = self.up.as_ref()?;
-        match up.has_effects() {
-            true => Some((now, "there is more to do")),
-            false => up.poll_timeout(),
-        }
-    }
-
-    fn router_config(&self, uid: PeerUid, started: u64) -> Config {
+    fn config(&self, uid: PeerUid, generation: u64, broken: Option<Rule>) -> Config {
         let settings = &self.settings;
+        let targets = settings
+            .targets
+            .iter()
+            .map(|n| format!("n{n}").parse().unwrap());
         Config {
-            identity: self.identity.clone(),
             name: self.name,
             nickname: Nickname::new(&settings.nickname),
             uid,
-            started,
-            psks: settings.psk.iter().cloned().collect(),
-            cluster: "weft".to_owned(),
-            port: PORT,
-            mtu: 1376,
-            version: VERSION.to_owned(),
-            pools: settings.pools.iter().map(Cidr::to_string).collect(),
-            conn_limit: settings.conn_limit,
-            discovery: settings.discovery,
-            trusted: Vec::new(),
-            ciphers: Suite::ALL.to_vec(),
-        }
-    }
-
-    fn ipam_config(&self, targets: usize, uptime: Duration) -> PoolsConfig {
-        PoolsConfig {
-            us: self.name,
-            pools: self.settings.pools.clone(),
-            default_subnets: Vec::new(),
-            init: self.settings.init.clone(),
-            targets,
-            shared: false,
-            times: self.settings.times,
-            rules: self.settings.rules,
-            uptime,
-        }
-    }
-
-    fn targets(&self) -> Vec<Target> {
-        let given = self.settings.targets.iter().map(|n| format!("n{n}"));
-        let kept = self.disk.targets.iter().cloned();
-        let kept = kept.filter(|_| !self.disk.stopped_cleanly);
-        let mut all: Vec<Target> = given.chain(kept).map(|t| t.parse().unwrap()).collect();
-        all.sort();
-        all.dedup();
-        all
-    }
-
-    fn own_info(&self, uid: PeerUid, started: u64) -> PeerInfo {
-        PeerInfo {
-            nickname: Nickname::new(&self.settings.nickname),
-            uid,
-            port: PORT,
-            addresses: Vec::new(),
-            mtu: 1376,
-            version: VERSION.to_owned(),
-            started,
-            node: None,
-            ranges: Vec::new(),
+            generation,
+            version: env!("CARGO_PKG_VERSION"),
+            mesh: MeshConfig {
+                cluster: "weft".to_owned(),
+                password: settings.psk.is_some(),
+                port: PORT,
+                advertised: Vec::new(),
+                discovery: settings.discovery,
+                conn_limit: settings.conn_limit,
+                trusted: Vec::new(),
+                trusted_subnets: Vec::new(),
+                ciphers: Suite::ALL.to_vec(),
+                fast_port: Some(PORT + 1),
+                mtu: 1376,
+                mac_gossip: true,
+                arp_answers: false,
+                big_tcp: false,
+                targets: targets.collect(),
+                resume: true,
+            },
+            ipam: IpamConfig {
+                pools: settings.pools.clone(),
+                default_subnets: Vec::new(),
+                init: settings.init.clone(),
+                shared: false,
+                times: settings.times,
+                rules: settings.rules,
+            },
+            dns: Some(DnsConfig {
+                domain: domain(),
+                listen: SocketAddrV4::new(DNS, 53),
+                ttl: 1,
+            }),
+            bridge: "weft".to_owned(),
+            copied_state: None,
+            broken,
         }
     }
 }
@@ -250,69 +242,63 @@ impl Peer {
 impl World {
     /// Starts a peer from its disk, as `src/start.rs` does.
     pub(crate) fn boot(&mut self, n: usize) {
-        let now = self.clock(n);
+        let now = self.now_at(n);
         let uid = PeerUid(self.rng.next_u64());
-        let started = STARTED + (self.now - self.start).as_secs() - self.peers[n].clock.late;
-        let (router_seed, ipam_seed) = (self.seed_bytes(), self.seed_bytes());
-        let flood_start = self.rng.next_u32();
+        let seeds = [self.seed_bytes(), self.seed_bytes()];
+        let (random, flood_start) = (self.rng.next_u64(), self.rng.next_u32());
+        let ports = self.model.ports(n);
         let peer = &mut self.peers[n];
-        peer.disk.generation = (peer.disk.generation + 1).max(started);
-        peer.disk.stopped_cleanly = false;
         peer.is_dark = false;
-        let targets = peer.targets();
-        peer.disk.targets = targets.iter().map(ToString::to_string).collect();
-        let mut router = Router::new(peer.router_config(uid, started), router_seed, now);
-        router.connect(&targets, true, now);
-        let saved = peer.disk.pools.values();
-        let saved = saved.map(|bytes| Saved::parse(bytes).unwrap()).collect();
-        let config = peer.ipam_config(targets.len(), now - self.start);
-        let ipam = Pools::new(config, saved, ipam_seed, now).unwrap();
-        let mut names = NameTable::new(peer.name);
-        for record in &peer.disk.names {
-            names
-                .add_own(record.name.clone(), &record.container, record.addr)
-                .unwrap();
+        if self.broken == Broken::ForgetfulDisk {
+            peer.disk.pools.clear();
         }
-        let settings = weft_peer::Settings {
-            name: peer.name,
-            info: peer.own_info(uid, started),
-            domain: Some(domain()),
-            mac_gossip: true,
-            generation: peer.disk.generation,
-            said: Vec::new(),
+        let mut disk = peer.disk.clone();
+        let sections = Arc::make_mut(&mut disk.sections);
+        let is_new = sections.generation == 0;
+        sections.generation = run_number(now.unix_seconds(), random, sections.generation);
+        sections.stopped_cleanly = false;
+        let config = peer.config(uid, sections.generation, self.broken.of_peer());
+        // A new peer does not start without its disk, so its operator makes room.
+        let disk_failure = peer.drive.failure(self.now).filter(|_| !is_new);
+        if disk_failure.is_none() {
+            peer.disk = disk.clone();
+        }
+        let start = Start {
+            identity: peer.identity.clone(),
+            password: peer.settings.psk.clone(),
+            state: disk.load(),
+            disk_failure,
+            ports: Some(ports),
+            addresses: Vec::new(),
+            seeds,
         };
-        let (machines, macs) = ((router, ipam), Macs::default());
-        let run = weft_peer::Peer::new(settings, machines, names.clone(), macs, now).unwrap();
-        let forwarding = Forwarding::empty(run.macs().table().view());
+        let run = weft_peer::Peer::new(config, start, now).unwrap();
         peer.up = Some(Up {
-            us: peer.name,
+            names: run.mesh().names().clone(),
+            forwarding: Forwarding::empty(run.mesh().macs().table().view()),
             peer: run,
-            names,
+            writer: Writer::new(disk),
+            driver: Driver::default(),
+            requests: BTreeMap::new(),
             gossip_sent: 0,
             sessions: BTreeMap::new(),
             stale: true,
-            forwarding,
             receivers: BTreeMap::new(),
             duplicates: DuplicateFilter::default(),
             numbers: FloodNumber::starting_at(flood_start),
         });
-        let run = self.peers[n].run;
-        self.later(MAINTENANCE_INTERVAL, Delivery::Maintenance(n, run));
         self.check_kept(n);
         self.work(n);
-        self.name_again(n);
+        // Callers that got no answer, because the peer went, ask again.
+        for c in self.model.on(n) {
+            self.attach(c);
+        }
     }
 
-    /// Who asked for a name and got no answer, because the peer went, asks again.
-    fn name_again(&mut self, n: usize) {
-        let holding = self.model.holding.keys().filter(|(at, _)| *at == n);
-        for (_, container) in holding.cloned().collect::<Vec<_>>() {
-            self.name_container(n, &container);
-        }
+    /// The run of a peer that is known to be up.
+    pub(crate) fn up(&mut self, n: usize) -> &mut Up {
+        self.peers[n].up.as_mut().unwrap()
     }
 }
 
 pub(crate) const DNS: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
-const VERSION: &str = "0.1.0";
-/// When every simulation begins, in Unix seconds.
-const STARTED: u64 = 1_800_000_000;

@@ -11,7 +11,7 @@ fn pool(text: &str) -> Cidr {
 }
 
 fn pools_of(world: &World, n: usize) -> Vec<String> {
-    let pools = world.peers[n].up().ipam.iter();
+    let pools = world.peers[n].up().ipam().iter();
     pools.map(|a| a.pool().to_string()).collect()
 }
 
@@ -53,7 +53,7 @@ fn a_peer_that_gives_out_nothing_stands_between_two_that_do() {
     world.settle();
     assert!(all.iter().all(|c| world.model.address(*c).is_some()));
     assert!(world.model.relayed > 0);
-    let status = world.peers[1].up().ipam.iter().next().unwrap().status();
+    let status = world.peers[1].up().ipam().iter().next().unwrap().status();
     assert!(!status.founders.contains(&world.peers[1].name));
 }
 
@@ -154,7 +154,7 @@ fn two_that_were_told_of_overlapping_ranges_say_so_over_a_third() {
     other.pools = vec![pool("10.32.0.0/16")];
     let mut world = line(25, vec![Settings::new(0), giving_out_nothing(1), other]);
     world.run_secs(20);
-    let conflicting = |n: usize| world.peers[n].up().ipam.conflicting().count();
+    let conflicting = |n: usize| world.peers[n].up().ipam().conflicting().count();
     assert_eq!((conflicting(0), conflicting(2)), (1, 1));
 }
 
@@ -163,19 +163,13 @@ fn an_address_of_no_pool_is_claimed_once_there_is_one() {
     let mut world = World::of(26, 2);
     world.connect(1, 0);
     world.settle();
-    let now = world.now;
-    let container = weft_ipam::ContainerId::new("by-hand");
     let addr: Addr = "172.30.0.5".parse().unwrap();
-    let up = world.peers[0].up.as_mut().unwrap();
-    let id = weft_ipam::RequestId(u64::MAX);
-    world.model.add_container(0, None);
-    world.model.asked.insert((0, id), 0);
-    up.ipam.claim(id, container.clone(), addr, 24, now);
-    world.work(0);
+    let by_hand = world.claim(0, addr);
+    let (_, container) = world.model.who(by_hand);
     let other = world.launch_in(1, pool("172.30.0.0/29"));
     world.settle();
     assert_ne!(address(&world, other), addr);
-    let pools = world.peers[0].up().ipam.iter();
+    let pools = world.peers[0].up().ipam().iter();
     let holder = pools.filter(|a| a.pool() == pool("172.30.0.0/29"));
     let held: Vec<_> = holder.flat_map(Allocator::holders).collect();
     assert_eq!(held, [(&container, addr, 24)]);

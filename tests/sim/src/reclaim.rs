@@ -11,7 +11,8 @@ use weft_ipam::{Addr, Cidr, Init, RingId, Saved, Times};
 
 use crate::broken::Broken;
 use crate::chaos::partition;
-use crate::peer::{Disk, Settings};
+use crate::disk::Disk;
+use crate::peer::Settings;
 use crate::world::{Delivery, World};
 
 /// Shorter than the real ones in the same proportion.
@@ -223,7 +224,7 @@ fn one_dies(world: &mut World) {
 impl World {
     /// How many addresses a peer owns by another one's ring.
     fn share(&self, at: usize, of: usize) -> u128 {
-        let pools = self.peers[at].up().ipam.iter();
+        let pools = self.peers[at].up().ipam().iter();
         let owners = pools.flat_map(|pool| pool.status().owners);
         let shares = owners.filter(|owner| owner.peer == self.peers[of].name);
         shares.map(|owner| owner.addresses).sum()
@@ -235,7 +236,7 @@ impl World {
         let live = (0..self.peers.len()).filter(|n| self.peers[*n].up.is_some());
         for n in live.filter(|n| !self.is_copy(*n)) {
             let now = self.clock(n);
-            for pool in self.peers[n].up().ipam.iter() {
+            for pool in self.peers[n].up().ipam().iter() {
                 let Some(ring) = pool.status().ring else {
                     continue;
                 };

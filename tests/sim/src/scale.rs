@@ -15,9 +15,7 @@
 use std::time::{Duration, Instant};
 
 use weft_dns::Name;
-use weft_ipam::ContainerId;
 
-use crate::bounds::broken;
 use crate::model::domain;
 use crate::peer::Settings;
 use crate::underlay::Carried;
@@ -102,7 +100,7 @@ pub(crate) fn measure(peers: usize) -> Row {
     let links: usize = world
         .peers
         .iter()
-        .map(|p| p.up().router.connected().len())
+        .map(|p| p.up().router().connected().len())
         .sum();
     let name = new_name(&mut world);
     say(peers, &format!("a name known in {name:.2?}"), began);
@@ -159,7 +157,19 @@ impl Row {
             ("gossip under churn", self.churn.gossip),
             ("peers that went", self.went as f64),
         ];
-        broken("peers", self.peers, &bounds, &counts)
+        let peers = self.peers;
+        let over =
+            bounds
+                .iter()
+                .filter(|(_, value, most)| value >= most)
+                .map(|(what, value, most)| {
+                    format!("{peers} peers: {value:.1} {what}, not below {most:.0}")
+                });
+        let none = counts
+            .iter()
+            .filter(|(_, count)| *count <= 0.0)
+            .map(|(what, _)| format!("{peers} peers: no {what}"));
+        over.chain(none).collect()
     }
 
     pub(crate) fn print(&self) {
@@ -219,12 +229,12 @@ fn until(world: &mut World, what: &str, is_so: impl Fn(&World) -> bool) {
 
 fn all_reach(world: &World, peers: usize) -> bool {
     let mut routes = world.peers.iter().filter_map(|peer| peer.up.as_ref());
-    routes.all(|up| up.router.routes().unicast.len() + 1 >= peers)
+    routes.all(|up| up.router().routes().unicast.len() + 1 >= peers)
 }
 
 /// How long one peer takes to work out its routes: the best of some times, since others use this machine.
 fn routes(world: &World) -> [Duration; 2] {
-    let topology = world.peers[0].up().router.topology();
+    let topology = world.peers[0].up().router().topology();
     let times = (0..10).map(|_| {
         let began = Instant::now();
         let routes = weft_router::routing::routes::compute(topology);
@@ -238,9 +248,8 @@ fn routes(world: &World) -> [Duration; 2] {
 fn new_name(world: &mut World) -> Duration {
     let began = world.now;
     let name = Name::new("fresh", &domain()).unwrap();
-    let container = ContainerId::new("fresh");
-    world.add_name(0, name.clone(), &container, [10, 32, 0, 1].into());
-    world.work(0);
+    let container = world.model.add_container(0, None);
+    world.add_name(container, "fresh", [10, 32, 0, 1].into());
     until(world, "a name is known", |world| {
         let tables = world.peers.iter().map(|peer| &peer.up().names);
         let knows = |table: &weft_dns::NameTable| table.records().any(|r| r.name == name);
@@ -260,8 +269,8 @@ fn new_peer(world: &mut World) -> Duration {
         let others = world.peers.iter().filter(|peer| peer.name != name);
         let all_know = others
             .into_iter()
-            .all(|peer| peer.up().links().info().contains_key(&name));
-        all_know && world.peers[n].up().links().info().len() + 1 >= world.peers.len()
+            .all(|peer| peer.up().mesh().links().info().contains_key(&name));
+        all_know && world.peers[n].up().mesh().links().info().len() + 1 >= world.peers.len()
     });
     world.now - began
 }

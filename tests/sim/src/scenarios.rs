@@ -154,7 +154,7 @@ fn the_names_of_a_peer_that_is_gone_go_with_it() {
     world.kill(2, true);
     world.run_secs(60);
     assert_eq!(world.peers[0].up().names.records().count(), 1);
-    assert!(world.peers[0].up().router.connected().is_empty());
+    assert!(world.peers[0].up().router().connected().is_empty());
 }
 
 #[test]
@@ -253,22 +253,17 @@ fn a_peer_with_a_wrong_password_stays_out_and_both_sides_say_why() {
     let mut world = World::new(11);
     for n in 0..4 {
         let mut settings = Settings::new(n);
-        let (password, key) = if n == 3 {
-            ("wrong", &wrong)
-        } else {
-            ("right", &right)
-        };
-        settings.password = Some(password);
-        settings.psk = Some(key.clone());
+        settings.network = usize::from(n == 3);
+        settings.psk = Some(if n == 3 { &wrong } else { &right }.clone());
         if n > 0 {
             settings = settings.to(0);
         }
         world.add(settings);
     }
     world.settle();
-    assert!(world.peers[3].up().router.connected().is_empty());
+    assert!(world.peers[3].up().router().connected().is_empty());
     for n in [0, 3] {
-        let refusals = &world.model.refusals[&n];
+        let refusals = world.complaints(n);
         assert!(
             refusals.iter().any(|text| text.contains("password")),
             "{refusals:?}"
@@ -305,7 +300,7 @@ fn thirty_peers_with_few_connections_each_are_all_reached() {
     let most = world
         .peers
         .iter()
-        .map(|peer| peer.up().router.connected().len());
+        .map(|peer| peer.up().router().connected().len());
     assert!(most.max() <= Some(6));
     assert!(world.model.relayed > 0);
 }

@@ -112,9 +112,13 @@ pub(crate) const FAULTS: &[&str] = &[
     "datagrams cut one way",
     "dial failed",
     "died",
+    "disk full",
     "disk lost",
+    "disk stalled",
     "electors restarted",
+    "kernel refused",
     "killed",
+    "killed after a write",
     "killed before an effect",
     "left and came back",
     "message lost",
@@ -125,6 +129,7 @@ pub(crate) const FAULTS: &[&str] = &[
     "stopped",
     "wave of joins",
     "wave of leaves",
+    "write failed",
     "write lost",
     "wrong clock",
 ];
@@ -158,6 +163,7 @@ fn a_seed_replays_the_same_run() {
     assert_eq!(first.trace.finish(), second.trace.finish());
 }
 
+#[cfg(test)]
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().expect("a number"))

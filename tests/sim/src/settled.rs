@@ -66,7 +66,7 @@ impl World {
     }
 
     fn may_connect(&self, a: usize, b: usize) -> bool {
-        let same = self.peers[a].settings.password == self.peers[b].settings.password;
+        let same = self.peers[a].settings.network == self.peers[b].settings.network;
         same && self.net.joins(a, b)
     }
 
@@ -108,7 +108,7 @@ impl World {
     }
 
     fn lacks_connections(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
-        let router = &self.peers[a].up().router;
+        let router = self.peers[a].up().router();
         let neighbours = router.neighbours();
         for b in group.iter().filter(|b| **b != a) {
             let name = &self.peers[*b].name;
@@ -131,13 +131,13 @@ impl World {
     }
 
     fn lacks_addresses(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
-        for status in self.peers[a].up().ipam.iter().map(Allocator::status) {
+        for status in self.peers[a].up().ipam().iter().map(Allocator::status) {
             if !status.pending.is_empty() || !status.unsettled.is_empty() {
                 return Some(format!("{:?} {:?}", status.pending, status.unsettled));
             }
         }
         let rings = |n: usize| -> BTreeMap<_, _> {
-            let pools = self.peers[n].up().ipam.iter();
+            let pools = self.peers[n].up().ipam().iter();
             pools.map(|pool| (pool.pool(), pool.digest())).collect()
         };
         let other = group.iter().find(|b| rings(**b) != rings(a));
@@ -152,7 +152,7 @@ impl World {
         let here: BTreeSet<_> = group.iter().map(|n| self.peers[*n].name).collect();
         let mut owned: BTreeMap<Cidr, u128> = BTreeMap::new();
         for n in group {
-            for status in self.peers[*n].up().ipam.iter().map(Allocator::status) {
+            for status in self.peers[*n].up().ipam().iter().map(Allocator::status) {
                 let own = |peer: PeerName| peer == self.peers[*n].name;
                 let gone = |peer: PeerName| *n == a && !here.contains(&peer);
                 let owners = status.owners.iter();
@@ -161,7 +161,7 @@ impl World {
                 *owned.entry(status.pool).or_default() += counted;
             }
         }
-        let rings = self.peers[a].up().ipam.iter().map(Allocator::status);
+        let rings = self.peers[a].up().ipam().iter().map(Allocator::status);
         let mut rings = rings.filter(|status| status.ring.is_some());
         let other = rings.find(|status| owned.get(&status.pool) != Some(&status.pool.size()));
         other.map(|status| {
@@ -200,8 +200,8 @@ impl World {
     /// One connection for each peer, keys for connections only, and no stream without one.
     fn has_leftovers(&self, a: usize) -> Option<String> {
         let up = self.peers[a].up();
-        let connected: BTreeSet<_> = up.router.connected().into_iter().collect();
-        let live = up.router.connections().into_iter().filter(|c| {
+        let connected: BTreeSet<_> = up.router().connected().into_iter().collect();
+        let live = up.router().connections().into_iter().filter(|c| {
             matches!(
                 c.state,
                 ConnectionState::Established | ConnectionState::Pending
@@ -240,11 +240,11 @@ impl World {
 
     /// Peers that may knock in vain at any time: a stream with one is no leftover.
     fn strangers(&self, a: usize) -> usize {
-        let password = self.peers[a].settings.password;
+        let network = self.peers[a].settings.network;
         let others = self
             .peers
             .iter()
-            .filter(|p| p.settings.password != password || p.settings.conn_limit > 0);
+            .filter(|p| p.settings.network != network || p.settings.conn_limit > 0);
         16 * others.count()
     }
 
@@ -282,7 +282,7 @@ impl World {
     }
 
     fn routes_of(&self, members: &[(usize, usize)]) -> Vec<Routes> {
-        let routers = members.iter().map(|(n, _)| &self.peers[*n].up().router);
+        let routers = members.iter().map(|(n, _)| self.peers[*n].up().router());
         routers.map(|router| router.routes().clone()).collect()
     }
 
@@ -334,7 +334,7 @@ impl World {
             return c;
         }
         // Without a pool of its own, one that it joined will do.
-        let joined = self.peers[n].up().ipam.iter().next().map(Allocator::pool);
+        let joined = self.peers[n].up().ipam().iter().next().map(Allocator::pool);
         let c = match joined.filter(|_| self.peers[n].settings.pools.is_empty()) {
             None => self.launch(n),
             Some(pool) => self.launch_in(n, pool),
@@ -349,7 +349,7 @@ impl World {
                 self.remove_lost(0);
             }
         }
-        let pools = self.peers[n].up().ipam.iter();
+        let pools = self.peers[n].up().ipam().iter();
         let status: Vec<_> = pools.map(Allocator::status).collect();
         panic!("no address for n{n}: {status:?} {}", self.replay());
     }

@@ -148,7 +148,7 @@ fn limited(n: usize, limit: usize) -> Settings {
 fn graph(world: &World) -> BTreeMap<PeerName, BTreeSet<PeerName>> {
     let up = world.peers.iter().filter(|peer| peer.up.is_some());
     up.map(|peer| {
-        let neighbours = peer.up().router.neighbours().into_iter();
+        let neighbours = peer.up().router().neighbours().into_iter();
         (peer.name, neighbours.collect())
     })
     .collect()
@@ -176,6 +176,6 @@ fn strangers(world: &World) -> (usize, usize) {
 }
 
 fn joined(world: &World, a: usize, b: usize) -> bool {
-    let neighbours = world.peers[a].up().router.neighbours();
+    let neighbours = world.peers[a].up().router().neighbours();
     neighbours.contains(&world.peers[b].name)
 }

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use weft_peer::Input;
 use weft_router::{ConnId, Target};
 
 use crate::world::{Delivery, World};
 
 pub(crate) const PORT: u16 = 6783;
-/// As the node waits for a dial, and the kernel for what it sent to be taken.
+/// As the daemon waits for a dial, and the kernel for what it sent to be taken.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How soon a pipe tries again what could not be delivered.
@@ -157,10 +158,8 @@ impl World {
         }
         let port = 40_000 + u16::try_from(end.2.0 % 20_000).unwrap();
         let remote = SocketAddr::new(address(from).ip(), port);
-        let now = self.clock(to);
-        let run = self.peers[to].run;
-        let router = &mut self.peers[to].up.as_mut().unwrap().router;
-        let accepted = router.handle_accepted(remote, now);
+        let (now, run) = (self.now_at(to), self.peers[to].run);
+        let accepted = self.up(to).accept(remote, now);
         // A connection closed at once has an end there that nobody knows.
         let there = (to, run, accepted.unwrap_or(ConnId(u64::MAX - end.2.0)));
         self.open_pipe(there, end);
@@ -175,8 +174,7 @@ impl World {
     pub(crate) fn dial_failed(&mut self, end: End, why: String) {
         if self.net.dialling.remove(&end) {
             self.close(end);
-            let now = self.clock(end.0);
-            self.tell_router(end, |router| router.handle_dial_failed(end.2, why, now));
+            self.tell_end(end, Input::Dialed(end.2, Err(why)));
         }
     }
 
@@ -241,21 +239,20 @@ impl World {
     }
 
     fn read(&mut self, from: End, to: End, item: Item) {
-        let now = self.clock(to.0);
         let is_end = matches!(item, Item::End(_));
         if is_end {
             self.net.pipes.remove(&from);
         }
         if let Item::Dialed(remote) = item {
             if self.net.dialling.remove(&to) {
-                self.tell_router(to, |router| router.handle_dialed(to.2, remote, now));
+                self.tell_end(to, Input::Dialed(to.2, Ok(remote)));
             }
             return;
         }
         let open = self.net.pipes.get(&to).is_some_and(|pipe| !pipe.closed);
         match item {
             Item::Bytes(bytes) if open => {
-                self.tell_router(to, |router| router.handle_bytes(to.2, &bytes, now));
+                self.tell_end(to, Input::Bytes(to.2, bytes));
             }
             Item::End(why) if open => self.closed(to, why),
             // Nobody has that connection there: the kernel says so.
@@ -273,10 +270,7 @@ impl World {
     }
 
     fn closed(&mut self, end: End, why: &str) {
-        let now = self.clock(end.0);
-        self.tell_router(end, |router| {
-            router.handle_closed(end.2, why.to_owned(), now)
-        });
+        self.tell_end(end, Input::Closed(end.2, why.to_owned()));
     }
 
     /// Ends both ends of a random connection, or only one of them for now.

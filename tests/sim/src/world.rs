@@ -10,13 +10,15 @@ use std::time::{Duration, Instant};
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
-use weft_dns::Name;
-use weft_ipam::{Addr, Cidr, ContainerId, RequestId};
-use weft_router::{ConnId, Router, Target};
+use weft_desired::Part;
+use weft_ipam::Cidr;
+use weft_peer::{Input, Now};
+use weft_router::ConnId;
 use weft_wire::PeerName;
 
 use crate::broken::Broken;
-use crate::model::{Model, domain};
+use crate::kernel::Kernel;
+use crate::model::Model;
 use crate::peer::{Peer, Settings};
 use crate::underlay::{End, Underlay};
 
@@ -29,6 +31,7 @@ pub(crate) struct World {
     pub(crate) rng: ChaCha20Rng,
     pub(crate) peers: Vec<Peer>,
     pub(crate) net: Underlay,
+    pub(crate) hosts: Hosts,
     pub(crate) model: Model,
     pub(crate) broken: Broken,
     /// Nothing is compared with the model: it is about what things cost.
@@ -44,7 +47,7 @@ pub(crate) struct World {
     /// A pool that peers make while they run, in some runs.
     pub(crate) second_pool: Option<Cidr>,
     /// Peers that are gone for good.
-    lost: Vec<PeerName>,
+    pub(crate) lost: Vec<PeerName>,
     /// How likely a peer crashes before it carries out an effect, in a hundred thousand.
     pub(crate) crashes: u64,
     /// A fold over all that happened, to compare two runs.
@@ -56,6 +59,17 @@ pub(crate) struct World {
     made: u64,
 }
 
+/// What is wrong with all hosts. Shares are per mille.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Hosts {
+    /// A write, and a change of the kernel, take up to a millisecond more than this.
+    pub(crate) disk_ms: u64,
+    pub(crate) kernel_ms: u64,
+    pub(crate) write_failures: u64,
+    /// Tables that the kernel refuses.
+    pub(crate) refusals: u64,
+}
+
 /// Something that will happen.
 #[derive(Debug)]
 pub(crate) enum Delivery {
@@ -63,7 +77,11 @@ pub(crate) enum Delivery {
     DialFailed(End, String),
     Pipe(End),
     Datagram(usize, usize, Vec<u8>),
-    Maintenance(usize, u64),
+    /// A write of this run of a peer ends.
+    Written(usize, u64),
+    /// The driver of this run of a peer is done with a part.
+    Reconciled(usize, u64, Part),
+    Attach(usize),
     Start(usize),
 }
 
@@ -78,6 +96,7 @@ impl World {
             rng: ChaCha20Rng::seed_from_u64(seed),
             peers: Vec::new(),
             net: Underlay::default(),
+            hosts: Hosts::default(),
             model: Model::default(),
             broken: Broken::Nothing,
             unchecked: false,
@@ -97,6 +116,7 @@ impl World {
     }
 
     /// So many peers on a good network, started, not connected.
+    #[cfg(test)]
     pub(crate) fn of(seed: u64, count: usize) -> Self {
         let mut world = Self::new(seed);
         world.net.weather.delay_ms = 20;
@@ -117,6 +137,21 @@ impl World {
         n
     }
 
+    /// Makes disks and kernels slow and unreliable, in most runs.
+    pub(crate) fn wear_hosts(&mut self) {
+        self.hosts = Hosts {
+            disk_ms: [0, 20, 300][self.pick(3)],
+            kernel_ms: [0, 50, 500][self.pick(3)],
+            write_failures: self.random(2) * 50,
+            refusals: self.random(2) * 50,
+        };
+    }
+
+    /// Disks and kernels fail no more, though they stay slow.
+    pub(crate) fn mend_hosts(&mut self) {
+        (self.crashes, self.hosts.write_failures, self.hosts.refusals) = (0, 0, 0);
+    }
+
     /// A host whose disk is a copy of that one's.
     pub(crate) fn add_clone(&mut self, of: usize, settings: Settings) -> usize {
         let n = self.peers.len();
@@ -135,6 +170,11 @@ impl World {
 
     pub(crate) fn chance(&mut self, per_mille: u64) -> bool {
         per_mille > 0 && self.random(1000) < per_mille
+    }
+
+    /// How long something takes that takes about so many milliseconds at the most.
+    pub(crate) fn latency(&mut self, most_ms: u64) -> Duration {
+        Duration::from_micros(1 + self.random((most_ms + 1) * 1000))
     }
 
     pub(crate) fn seed_bytes(&mut self) -> [u8; 32] {
@@ -162,10 +202,9 @@ impl World {
         while let Some(next) = self.next_time().filter(|next| *next <= end) {
             times = if next <= at { times + 1 } else { 0 };
             let reasons = || {
-                self.peers
-                    .iter()
-                    .map(|p| p.deadline(next))
-                    .collect::<Vec<_>>()
+                let reason =
+                    |n: usize| Some(self.peers[n].up.as_ref()?.poll_timeout(self.now_at(n)).1);
+                (0..self.peers.len()).map(reason).collect::<Vec<_>>()
             };
             assert!(
                 times < 50_000,
@@ -198,11 +237,7 @@ impl World {
         let now = self.now;
         let due = self.due.iter().take_while(|(due, _)| *due <= now);
         for n in due.map(|(_, n)| *n).collect::<BTreeSet<_>>() {
-            let now = self.clock(n);
-            if let Some(up) = &mut self.peers[n].up {
-                up.handle_timeout(now);
-            }
-            self.work(n);
+            self.tell(n, Input::Timeout);
         }
         while let Some(entry) = self.queue.first_entry().filter(|e| e.key().0 <= now) {
             let delivery = entry.remove();
@@ -224,7 +259,11 @@ impl World {
                 bytes.hash(&mut self.trace);
                 self.datagram(from, to, bytes);
             }
-            Delivery::Maintenance(n, run) => self.maintain(n, run),
+            Delivery::Written(n, run) | Delivery::Reconciled(n, run, _)
+                if self.peers[n].run != run => {}
+            Delivery::Written(n, _) => self.end_write(n),
+            Delivery::Reconciled(n, _, part) => self.end_part(n, part),
+            Delivery::Attach(c) => self.attach(c),
             Delivery::Start(n) => self.start(n),
         }
     }
@@ -240,22 +279,10 @@ impl World {
         }
     }
 
-    /// Calls the router that has this end, if it still runs.
-    pub(crate) fn tell_router(&mut self, end: End, call: impl FnOnce(&mut Router)) {
-        let peer = &mut self.peers[end.0];
-        if let Some(up) = peer.up.as_mut().filter(|_| peer.run == end.1) {
-            call(&mut up.router);
-            self.work(end.0);
-        }
-    }
-
-    /// What a node does now and then.
-    fn maintain(&mut self, n: usize, run: u64) {
-        let now = self.clock(n);
-        if let Some(up) = self.peers[n].running(run) {
-            up.maintain(now);
-            self.later(MAINTENANCE_INTERVAL, Delivery::Maintenance(n, run));
-            self.work(n);
+    /// Gives an input to the peer that has this end, if it still runs.
+    pub(crate) fn tell_end(&mut self, (n, run, _): End, input: Input) {
+        if self.peers[n].running(run).is_some() {
+            self.tell(n, input);
         }
     }
 
@@ -265,9 +292,15 @@ impl World {
         self.set_due(n, None);
         let peer = &mut self.peers[n];
         peer.is_dark = silently;
-        peer.up = None;
         peer.run += 1;
-        self.model.asked.retain(|(at, _), _| *at != n);
+        if silently {
+            peer.kernel = Kernel::default();
+        }
+        if peer.up.take().is_some_and(|up| up.writer.is_writing) {
+            self.fault("write lost");
+        }
+        let containers = &self.model.containers;
+        self.model.asked.retain(|c| containers[*c].host != n);
     }
 
     pub(crate) fn start(&mut self, n: usize) {
@@ -297,113 +330,27 @@ impl World {
         self.peers[n].replace(settings, &mut self.rng);
     }
 
-    /// `weft rmpeer` for every peer that is gone for good.
-    pub(crate) fn remove_lost(&mut self, n: usize) {
-        let now = self.clock(n);
-        for lost in self.lost.clone() {
-            if let Some(up) = &mut self.peers[n].up {
-                let taken = up.ipam.take_over(lost, now);
-                self.model.taken_over += countable(taken);
-            }
-            self.work(n);
-        }
-    }
-
     /// Ends in order, as `weft stop` does.
     pub(crate) fn stop(&mut self, n: usize) {
-        let now = self.clock(n);
-        let Some(up) = &mut self.peers[n].up else {
-            return;
+        let run = self.peers[n].run;
+        let step = |world: &mut Self, call: fn(&mut weft_peer::Peer, Now)| {
+            let now = world.now_at(n);
+            if let Some(up) = world.peers[n].running(run) {
+                call(up, now);
+                world.work(n);
+            }
         };
-        up.say_farewell(now);
-        self.work(n);
+        step(self, |peer, _| peer.begin_stop());
+        while self.peers[n].running(run).is_some_and(|up| !up.is_saved()) {
+            self.run_ms(10);
+        }
+        step(self, weft_peer::Peer::say_farewell);
         self.run_ms(100);
-        if let Some(up) = &mut self.peers[n].up {
-            up.router.shutdown(now);
-        }
-        self.work(n);
+        step(self, weft_peer::Peer::shut_down);
         self.run_ms(50);
-        self.kill(n, false);
-        self.peers[n].disk.stopped_cleanly = true;
-    }
-
-    pub(crate) fn connect(&mut self, n: usize, to: usize) {
-        let now = self.clock(n);
-        let target: Target = format!("n{to}").parse().unwrap();
-        if let Some(up) = &mut self.peers[n].up {
-            up.router.connect(&[target], false, now);
-            self.work(n);
+        if self.peers[n].running(run).is_some() {
+            self.kill(n, false);
         }
-    }
-
-    /// Starts a container on a peer's host and asks for an address for it; its number.
-    pub(crate) fn launch(&mut self, n: usize) -> usize {
-        let c = self.model.add_container(n, None);
-        self.ask(c);
-        c
-    }
-
-    /// The same in a subnet that may be of no pool so far.
-    pub(crate) fn launch_in(&mut self, n: usize, subnet: Cidr) -> usize {
-        let c = self.model.add_container(n, Some(subnet));
-        self.ask(c);
-        c
-    }
-
-    /// Asks for a container's address, again if the asker was cut off by a crash.
-    pub(crate) fn ask(&mut self, c: usize) {
-        let (n, container) = self.model.who(c);
-        let now = self.clock(n);
-        if self.peers[n].up.is_none() || self.model.is_asked(c) {
-            return;
-        }
-        self.made += 1;
-        let id = RequestId(self.made);
-        self.model.asked.insert((n, id), c);
-        let up = self.peers[n].up.as_mut().unwrap();
-        let subnet = self.model.containers[c].subnet;
-        if let Some(subnet) = subnet {
-            up.ipam.add(subnet, now).unwrap();
-        }
-        up.ipam.allocate(id, container, subnet, now);
-        self.work(n);
-    }
-
-    /// A new container asks for just this address.
-    pub(crate) fn claim(&mut self, n: usize, addr: Addr) {
-        let c = self.model.add_container(n, None);
-        let (_, container) = self.model.who(c);
-        let now = self.clock(n);
-        self.made += 1;
-        let id = RequestId(self.made);
-        self.model.asked.insert((n, id), c);
-        let prefix = self.peers[n].settings.pools[0].prefix();
-        let up = self.peers[n].up.as_mut().unwrap();
-        up.ipam.claim(id, container, addr, prefix, now);
-        self.work(n);
-    }
-
-    /// Ends a container, as `weft detach` does.
-    pub(crate) fn remove(&mut self, c: usize) {
-        let (n, container) = self.model.who(c);
-        let now = self.clock(n);
-        let Some(up) = &mut self.peers[n].up else {
-            return;
-        };
-        self.model.holding.remove(&(n, container.clone()));
-        self.model.gone.insert(c);
-        up.ipam.free_all(&container, now);
-        self.work(n);
-        self.remove_names(n, &container);
-        self.work(n);
-    }
-
-    pub(crate) fn name_container(&mut self, n: usize, container: &ContainerId) {
-        let Some(addr) = self.model.holding.get(&(n, container.clone())).copied() else {
-            return;
-        };
-        let name = Name::new(container.as_str(), &domain()).unwrap();
-        self.add_name(n, name, container, addr.into());
     }
 
     pub(crate) fn end(&self, n: usize, conn: ConnId) -> End {
@@ -423,12 +370,4 @@ impl World {
             }
         }
     }
-}
-
-/// How often a node looks after what nobody waits for.
-pub(crate) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// A number of addresses, of a large pool no more than can be added up many times.
-pub(crate) fn countable(addresses: u128) -> u64 {
-    u32::try_from(addresses).unwrap_or(u32::MAX).into()
 }

@@ -50,6 +50,11 @@ impl Peer {
         self.outbox.disk.is_settled()
     }
 
+    /// How many messages, entries and MACs it has dropped as malformed or too many. The log says which.
+    pub fn troubles(&self) -> u64 {
+        self.upkeep.troubles
+    }
+
     /// An object, by its id.
     pub fn object<T: Object>(&self, id: &str) -> Option<std::sync::Arc<T>> {
         self.objects.get(id)
