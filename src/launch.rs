@@ -104,7 +104,7 @@ fn check(global: &GlobalArgs, args: &LaunchArgs, password: bool) -> anyhow::Resu
     let run = Run {
         own: PeerName::from_bytes([0; 6]),
         uid: PeerUid(0),
-        started: 0,
+        generation: 0,
         password,
     };
     Config::new(args, &global.socket, run)?;

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tracing::{info, warn};
 use weft_linux::bridge_link;
 
-use crate::event::Input;
+use crate::daemon::{Event, Handle};
 use crate::{http, socket};
 
 /// How often to check that the files exist.
@@ -40,7 +40,7 @@ impl RuntimeFiles {
     pub(crate) fn open(
         socket: &Path,
         state_dir: &Path,
-        inputs: &mpsc::Sender<Input>,
+        inputs: &mpsc::Sender<Event>,
     ) -> anyhow::Result<Self> {
         let (serving, inode) = serve(socket, inputs)
             .with_context(|| format!("cannot make the control socket {}", socket.display()))?;
@@ -74,10 +74,13 @@ impl RuntimeFiles {
     }
 }
 
-fn serve(path: &Path, inputs: &mpsc::Sender<Input>) -> io::Result<(JoinHandle<()>, u64)> {
+fn serve(path: &Path, inputs: &mpsc::Sender<Event>) -> io::Result<(JoinHandle<()>, u64)> {
     let listener = socket::listen(path)?;
     let inode = fs::symlink_metadata(path)?.ino();
-    Ok((tokio::spawn(http::serve(listener, inputs.clone())), inode))
+    Ok((
+        tokio::spawn(http::serve(listener, Handle(inputs.clone()))),
+        inode,
+    ))
 }
 
 fn write_pid(path: &Path) -> io::Result<()> {
@@ -89,7 +92,7 @@ async fn keep(
     socket: PathBuf,
     pid_file: PathBuf,
     state_dir: PathBuf,
-    inputs: mpsc::Sender<Input>,
+    inputs: mpsc::Sender<Event>,
     mut serving: JoinHandle<()>,
     inode: Arc<AtomicU64>,
 ) {

@@ -28,7 +28,9 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use weft_api::{Report, report};
 
-use crate::event::Failure;
+use weft_peer::Failure;
+
+use crate::http::Refusal;
 
 /// Connections at once; each holds a descriptor and some kilobytes.
 const MAX_CONNECTIONS: usize = 64;
@@ -190,7 +192,7 @@ async fn flows_stay_here(
     }
     let refusal = Failure::bad("flows are shown only to clients at a loopback address");
     let hint = "use `ssh -L 6782:127.0.0.1:6782 HOST`, or run `weft watch` on the host";
-    refusal.hint(hint).into_response()
+    Refusal(refusal.hint(hint)).into_response()
 }
 
 /// Refuses requests that name another host: a web page must not read the status through a browser
@@ -204,7 +206,7 @@ async fn same_host(addr: SocketAddr, request: Request, next: Next) -> Response {
         return next.run(request).await;
     }
     let error = format!("ask for this by address (http://{addr}), not as {host:?}");
-    Failure::bad(error).into_response()
+    Refusal(Failure::bad(error)).into_response()
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ pub(crate) async fn recover(
     let netlink = Netlink::new()?;
     let ports: BTreeSet<String> = netlink.list_links(HOST_PREFIX).await?.into_iter().collect();
     let mut unknown = ports.clone();
-    let mut recovery = Recovery::new(state, config.name, config.ipam.pools.clone())?;
+    let mut recovery = Recovery::new(state, config.peer.name, config.peer.ipam.pools.clone())?;
     if let Some(copy) = copy {
         let host = netlink.all_addresses().await?.into_iter();
         recovery.merge(copy, &ports, &host.map(|(addr, _)| addr).collect());
@@ -67,7 +67,7 @@ async fn recover_exposed(
     recovery: &mut Recovery<'_>,
     is_new: bool,
 ) {
-    let found = netlink.lasting_addresses(&config.host.bridge).await;
+    let found = netlink.lasting_addresses(&config.peer.bridge).await;
     let ranges = config.ranges();
     for (addr, prefix) in found.unwrap_or_default() {
         if !ranges.iter().any(|range| range.contains(addr)) {
@@ -91,7 +91,7 @@ async fn survivors(
     state: &State,
     ports: &BTreeSet<String>,
 ) -> Result<Vec<Survivor>, NetlinkError> {
-    let networks = networks(netlink, &config.host.bridge).await?;
+    let networks = networks(netlink, &config.peer.bridge).await?;
     let mut found = survey(netlink, ports, &networks.keys().cloned().collect()).await?;
     let known =
         |found: &FoundInterface| state.bindings.iter().find(|known| known.port == found.port);

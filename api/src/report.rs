@@ -13,6 +13,9 @@ use weft_wire::{MacAddr, NetworkKey, PeerName};
 use crate::{Cidr, ContainerId, types};
 pub use ipam::{Conflict, Elector, Holder, Ipam, Owner, Pending, Reclaim};
 
+/// The warning of a router that has no password.
+pub const OPEN_WARNING: &str = "no password: anybody who reaches this port can join. `weft password` makes one; launch all peers with it in WEFT_PASSWORD or --password-file";
+
 /// The full status report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {

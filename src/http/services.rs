@@ -7,37 +7,43 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::{delete, get};
 use axum::{Json, Router};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use weft_api::{Cidr, ContainerId, routes, service as api};
-use weft_desired::service::{Service, check};
+use weft_desired::service::{Service, balance, check, overshadowed};
+use weft_gossip::Kind;
+use weft_peer::{Failure, Peer, ServiceView};
 
-use super::inner_addresses::{default_subnets, inner_address};
-use super::{Answer, Body, Node, Segment, ask};
-use crate::event::{Failure, Request, ServiceView};
-use crate::node::service_holder;
-use weft_desired::service::overshadowed;
+use super::{Body, Reply, Segment, addresses, command};
+use crate::daemon::Handle;
 
-pub(super) fn routes() -> Router<Node> {
-    let remove = ask(|Segment(name), reply| Request::RemoveService(name, reply));
+/// How many unhealthy containers are listed.
+const MAX_LISTED: usize = 4;
+/// How long it takes until all hosts know a service and have published their containers. They do not report that.
+const PUBLISH_DELAY: Duration = Duration::from_millis(300);
+/// The longest time that the start of a container is delayed for services.
+const MAX_START_DELAY: Duration = Duration::from_secs(2);
+
+pub(super) fn routes() -> Router<Handle> {
+    let remove =
+        command(|peer, Segment::<String>(name), now| peer.remove(Kind::Service, &name, now));
     Router::new()
-        .route(routes::SERVICES, get(services).put(apply))
+        .route(routes::SERVICES, get(list).put(apply))
         .route(routes::SERVICE, delete(remove))
         .route(routes::SERVICE_CLIENT, get(client))
 }
 
-async fn services(State(node): State<Node>) -> Answer<Json<api::Services>> {
-    let services = infos(&node).await?;
-    Ok(Json(api::Services { services }))
-}
-
-/// All services and their backends, computed outside the node's loop.
-async fn infos(node: &Node) -> Answer<Vec<api::ServiceInfo>> {
-    let look = |view: &ServiceView| view.services.iter().map(|one| info(one, view)).collect();
-    node.examine(Request::Services, look).await
+async fn list(State(daemon): State<Handle>) -> Reply<Json<api::Services>> {
+    let all = |view: &ServiceView| view.services.iter().map(|one| info(one, view)).collect();
+    Ok(Json(api::Services {
+        services: daemon.examine(Peer::service_view, all).await?,
+    }))
 }
 
 fn info((service, since): &(Arc<Service>, u64), view: &ServiceView) -> api::ServiceInfo {
-    let (spec, balanced) = (service.spec(), view.candidates.balance(service));
+    let (spec, balanced) = (
+        service.spec(),
+        balance(service, &view.rules.reached, &view.rules.lost),
+    );
     let mut trouble = Vec::new();
     if balanced.backends.is_empty() && balanced.ill.is_empty() {
         let labels = spec.labels.iter().map(|(k, v)| format!("{k}={v}"));
@@ -48,7 +54,7 @@ fn info((service, since): &(Arc<Service>, u64), view: &ServiceView) -> api::Serv
     } else if balanced.backends.is_empty() {
         trouble.push("connections are refused: none of its containers is healthy".to_owned());
     }
-    let ill = balanced.ill.iter().take(MAX_TOLD);
+    let ill = balanced.ill.iter().take(MAX_LISTED);
     let ill = ill.map(|(addr, health)| {
         format!("{addr} gets no new connections: its weft.health is {health}")
     });
@@ -64,73 +70,76 @@ fn info((service, since): &(Arc<Service>, u64), view: &ServiceView) -> api::Serv
     }
 }
 
-async fn find(node: &Node, name: &str) -> Answer<Option<api::ServiceInfo>> {
-    let mut infos = infos(node).await?.into_iter();
-    Ok(infos.find(|info| info.service.name == name))
-}
-
 async fn apply(
-    State(node): State<Node>,
+    State(daemon): State<Handle>,
     Body(mut spec): Body<api::Service>,
-) -> Answer<Json<api::ServiceInfo>> {
+) -> Reply<Json<api::ServiceInfo>> {
     check(&spec).map_err(Failure::bad)?;
-    spec.addresses = addresses(&node, &spec).await?;
+    spec.addresses = addresses_of(&daemon, &spec).await?;
     let name = spec.name.clone();
     let service = Service::new(spec).map_err(Failure::bad)?;
-    node.ask(|reply| Request::ApplyService(service, reply))
+    daemon
+        .command(|peer, now| peer.apply_service(service, now))
         .await?;
-    // By then other hosts have published their containers with labels that nothing selected by before.
-    sleep(TOLD).await;
-    let found = find(&node, &name).await?;
-    let found = found.ok_or_else(|| Failure::missing("it was removed meanwhile"))?;
-    Ok(Json(found))
+    sleep(PUBLISH_DELAY).await;
+    let find = move |view: &ServiceView| {
+        view.services
+            .iter()
+            .find(|(one, _)| one.spec().name == name)
+            .map(|one| info(one, view))
+    };
+    let found = daemon.examine(Peer::service_view, find).await?;
+    Ok(Json(found.ok_or_else(|| {
+        Failure::missing("it was removed meanwhile")
+    })?))
 }
 
 /// The requested addresses, or else one per container address family; a service keeps those it had.
-async fn addresses(node: &Node, spec: &api::Service) -> Answer<Vec<Cidr>> {
-    let before = find(node, &spec.name).await?;
-    let before = before.map_or_else(Vec::new, |info| info.service.addresses);
-    let wanted: Vec<(bool, Option<Cidr>)> = match &spec.addresses[..] {
-        [] => {
-            let subnets = default_subnets(node).await?;
-            subnets
-                .map(|subnet| (subnet.addr().is_ipv4(), None))
-                .collect()
-        }
-        wanted => { wanted.iter() }
-            .map(|cidr| (cidr.addr().is_ipv4(), Some(*cidr)))
-            .collect(),
+async fn addresses_of(daemon: &Handle, spec: &api::Service) -> Result<Vec<Cidr>, Failure> {
+    let name = spec.name.clone();
+    let before = daemon
+        .query(move |peer| peer.object::<Service>(&name))
+        .await?;
+    let is_chosen = !spec.addresses.is_empty();
+    let families = if is_chosen {
+        spec.addresses.clone()
+    } else {
+        addresses::default_subnets(daemon).await?
     };
-    let mut addresses = Vec::new();
-    for (is_ipv4, wanted) in wanted {
-        let mut before = before.iter().copied();
-        let before = before.find(|cidr| cidr.addr().is_ipv4() == is_ipv4);
-        let holder = service_holder(&spec.name).map_err(Failure::bad)?;
-        addresses.push(inner_address(node, holder, wanted, before, is_ipv4).await?);
+    let mut all = Vec::new();
+    for cidr in families {
+        let is_ipv4 = cidr.addr().is_ipv4();
+        let before = before
+            .iter()
+            .flat_map(|service| &service.spec().addresses)
+            .find(|cidr| cidr.addr().is_ipv4() == is_ipv4)
+            .copied();
+        all.push(
+            addresses::of_object(
+                daemon,
+                (Kind::Service, &spec.name),
+                is_chosen.then_some(cidr),
+                before,
+                is_ipv4,
+            )
+            .await?,
+        );
     }
-    Ok(addresses)
+    Ok(all)
 }
 
 /// Waits until a container has the rules for services: the caller is about to start it.
 async fn client(
-    State(node): State<Node>,
+    State(daemon): State<Handle>,
     Segment(container): Segment<ContainerId>,
-) -> Answer<StatusCode> {
-    let deadline = Instant::now() + MAX_START_DELAY;
-    loop {
-        let container = container.clone();
-        let ask = |reply| Request::IsServiceClient(container, reply);
-        if node.ask(ask).await? || Instant::now() >= deadline {
-            return Ok(StatusCode::NO_CONTENT);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+) -> Reply<StatusCode> {
+    let version = daemon
+        .query(|peer| peer.desired().containers.version())
+        .await?;
+    daemon
+        .until(MAX_START_DELAY, move |peer| {
+            peer.reaches_services(&container, version)
+        })
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
 }
-
-/// How many unhealthy containers are listed.
-const MAX_TOLD: usize = 4;
-/// How long it takes until all hosts know a service and have published their containers.
-const TOLD: Duration = Duration::from_millis(300);
-/// The longest time that the start of a container is delayed for services.
-const MAX_START_DELAY: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -19,9 +19,9 @@ use weft_api::values::decoded;
 use weft_linux::busy_resources::retry_while_busy;
 use weft_linux::files::try_lock;
 
-use super::history::{self, History};
 use super::private_file::{self, within};
 use super::{FORMAT, RuntimeCopy, State};
+use super::{History, history};
 
 const FILE: &str = "state.json";
 /// The temporary file; there are no other writers, so one name is enough.

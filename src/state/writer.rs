@@ -4,7 +4,6 @@
 //! changes made meanwhile form the next one. It also watches what it wrote: it recreates a deleted file or directory,
 //! and reports one that was mounted over.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -13,8 +12,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tracing::{info, warn};
-use weft_dns::NameTable;
-use weft_ipam::Saved;
+use weft_peer::state::Changes;
 
 use super::store::{Place, Store};
 use super::{History, NameState, PoolState, State, StateError};
@@ -22,19 +20,6 @@ use crate::machine_identity::{Machine, Verdict};
 
 /// How often to check that the file and directory are still in place.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-
-/// What has changed since the state that the writer has.
-#[derive(Debug, Default)]
-pub(crate) struct Changes {
-    /// Ring and allocations of address pools, by their CIDR; none of one that is gone.
-    pub(crate) pools: BTreeMap<String, Option<Saved>>,
-    /// The table our own names are in.
-    pub(crate) names: Option<Arc<NameTable>>,
-    /// All else, without pools and names.
-    pub(crate) rest: Option<State>,
-    /// The history, which has a file of its own.
-    pub(crate) history: Option<History>,
-}
 
 /// A report from the writer.
 #[derive(Debug, PartialEq, Eq)]
@@ -59,18 +44,18 @@ impl Writer {
     /// written on, if it was not clear at the start whether that is this one.
     pub(crate) fn start(store: Store, state: State, doubt: Option<Machine>) -> io::Result<Self> {
         let (jobs, given) = mpsc::channel();
-        let (said, outcomes) = unbounded_channel();
-        let keeper = Keeper {
+        let (outcomes_in, outcomes) = unbounded_channel();
+        let worker = Worker {
             store,
             state,
             history: None,
             doubt,
             is_covered: false,
-            said,
+            outcomes_in,
         };
         thread::Builder::new()
             .name("weft-disk".to_owned())
-            .spawn(move || keeper.run(&given))?;
+            .spawn(move || worker.run(&given))?;
         Ok(Self { jobs, outcomes })
     }
 
@@ -87,17 +72,17 @@ impl Writer {
 }
 
 /// The thread's state.
-struct Keeper {
+struct Worker {
     store: Store,
     state: State,
     /// A history that is not on the disk yet.
-    history: Option<History>,
+    history: Option<Arc<History>>,
     doubt: Option<Machine>,
     is_covered: bool,
-    said: UnboundedSender<Outcome>,
+    outcomes_in: UnboundedSender<Outcome>,
 }
 
-impl Keeper {
+impl Worker {
     fn run(mut self, jobs: &mpsc::Receiver<Changes>) {
         loop {
             let job = match jobs.recv_timeout(CHECK_INTERVAL) {
@@ -105,15 +90,15 @@ impl Keeper {
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            self.follow();
+            self.follow_directory();
             match job {
                 Some(changes) => {
                     self.apply(changes);
                     let done = self.save();
                     let done = done.map_err(|e| format!("{:#}", anyhow::Error::from(e)));
-                    self.say(Outcome::Done(done));
+                    self.report(Outcome::Done(done));
                 }
-                None => self.look_after(),
+                None => self.check(),
             }
         }
     }
@@ -127,48 +112,45 @@ impl Keeper {
         self.store.save(&self.state)
     }
 
-    fn say(&self, outcome: Outcome) {
+    fn report(&self, outcome: Outcome) {
         // Nobody hears it if the router is ending.
-        let _ = self.said.send(outcome);
+        let _ = self.outcomes_in.send(outcome);
     }
 
     fn apply(&mut self, changes: Changes) {
         let Changes {
             pools,
             names,
-            rest,
+            sections,
             history,
         } = changes;
         self.history = history.or(self.history.take());
-        if let Some(rest) = rest {
-            let before = std::mem::replace(&mut self.state, rest);
-            (self.state.pools, self.state.names) = (before.pools, before.names);
+        if let Some(sections) = sections {
+            self.state.set_sections(Arc::unwrap_or_clone(sections));
         }
         for (pool, saved) in pools {
             match saved {
-                Some(saved) => self.state.pools.insert(pool, PoolState::new(&saved)),
-                None => self.state.pools.remove(&pool),
+                Some(saved) => self
+                    .state
+                    .pools
+                    .insert(pool.to_string(), PoolState::new(&saved)),
+                None => self.state.pools.remove(&pool.to_string()),
             };
         }
         if let Some(names) = names {
-            let names = names.own().map(|record| NameState {
-                name: record.name.to_string(),
-                container: record.container.clone(),
-                addr: record.addr,
-            });
-            self.state.names = names.collect();
+            self.state.names = names.own().map(NameState::from).collect();
         }
     }
 
     /// If our directory is gone, continues at the path that the next start will use. Another directory that has a state
     /// is never written to.
-    fn follow(&mut self) {
+    fn follow_directory(&mut self) {
         match self.store.place() {
             Place::Here => {}
-            Place::Covered => self.tell_covered(),
+            Place::Covered => self.report_covered(),
             Place::Gone => match Store::open(self.store.path()) {
-                Ok(fresh) if fresh.has_state() => self.tell_covered(),
-                Err(StateError::Locked(_)) => self.tell_covered(),
+                Ok(fresh) if fresh.has_state() => self.report_covered(),
+                Err(StateError::Locked(_)) => self.report_covered(),
                 Ok(mut fresh) => {
                     warn!(path = %fresh.path().display(), "the state directory was deleted or moved: it is created again");
                     fresh.runtime_copy = self.store.runtime_copy.take();
@@ -181,14 +163,14 @@ impl Keeper {
         }
     }
 
-    fn tell_covered(&mut self) {
+    fn report_covered(&mut self) {
         if !std::mem::replace(&mut self.is_covered, true) {
-            self.say(Outcome::Covered);
+            self.report(Outcome::Covered);
         }
     }
 
     /// Periodic checks while nothing changes.
-    fn look_after(&mut self) {
+    fn check(&mut self) {
         if !self.store.has_state() {
             match self.save() {
                 Ok(()) => info!("the state file was gone: it is written again"),
@@ -199,7 +181,7 @@ impl Keeper {
         }
         let verdict = self.doubt.as_ref().map(|was| was.compare(&Machine::read()));
         match verdict {
-            Some(Verdict::Another) => self.say(Outcome::AnotherMachine),
+            Some(Verdict::Another) => self.report(Outcome::AnotherMachine),
             Some(Verdict::Same) => self.doubt = None,
             Some(Verdict::Open) | None => {}
         }
@@ -235,12 +217,8 @@ mod tests {
         let mut state = sample();
         let mut writer = Writer::start(Store::open(&path).unwrap(), state.clone(), None).unwrap();
         state.targets.push("host3:6783".to_owned());
-        let rest = State {
-            names: Vec::new(),
-            ..state.clone()
-        };
         writer.write(Changes {
-            rest: Some(rest),
+            sections: Some(Arc::new(state.sections())),
             ..Changes::default()
         });
         assert_eq!(writer.outcome().await, Some(Outcome::Done(Ok(()))));

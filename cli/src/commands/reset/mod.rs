@@ -23,8 +23,7 @@ use weft_linux::bridge::note_of;
 use weft_linux::busy_resources::retry_while_busy;
 use weft_linux::files::try_lock;
 use weft_linux::resolver_address::remove_dns_address;
-use weft_linux::vxlan::guard;
-use weft_linux::{Netlink, bridge_link, container_rules, forward, masquerade, ownership, ruleset};
+use weft_linux::{Netlink, bridge_link, forward, ownership, reconcile};
 
 use crate::caller::{Caller, Done};
 use crate::commands::env::{DOCKER_SOCKET, way_back, way_to_docker};
@@ -214,7 +213,7 @@ async fn forget_joined(socket: &Path) -> anyhow::Result<Option<String>> {
 async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     let links = Netlink::new()?;
     let ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
-    container_rules::remove(&links, &ends, weft_desired::service::rules::TABLE).await;
+    reconcile::remove_container_tables(&links, &ends).await;
     for prefix in [HOST_PREFIX, bridge_link::NEAR] {
         for link in links.list_links(prefix).await? {
             links.del_link(&link).await?;
@@ -233,34 +232,14 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
             ));
         }
     }
-    guard::remove().await?;
+    reconcile::remove_tables()?;
     // The rules are identified by their table; the address was removed with the bridge.
     remove_dns_address(&links, bridge, Ipv4Addr::UNSPECIFIED).await?;
-    forward::remove(bridge).await;
+    forward::remove(bridge);
     // The router may have exited before it removed the rules of a network that it had left.
-    for other in forward::bridges().await {
+    for other in forward::bridges() {
         if !links.exists(&other).await? {
-            forward::remove(&other).await;
-        }
-    }
-    masquerade::remove().await?;
-    for (table, look) in [
-        (
-            weft_desired::policy::script::TABLE,
-            weft_desired::policy::LIST_COMMAND,
-        ),
-        (
-            weft_desired::gateway::rules::TABLE,
-            weft_desired::gateway::LIST_COMMAND,
-        ),
-        (
-            weft_desired::service::rules::TABLE,
-            weft_desired::service::LIST_COMMAND,
-        ),
-    ] {
-        if ruleset::exists((table, look)).await {
-            let removed = ruleset::remove(table).await;
-            removed.with_context(|| format!("the nftables table {table} is still there"))?;
+            forward::remove(&other);
         }
     }
     Ok(stay)

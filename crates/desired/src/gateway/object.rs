@@ -5,7 +5,6 @@ use std::net::IpAddr;
 
 use thiserror::Error;
 use weft_api::{Cidr, gateway as api};
-use weft_gossip::{Kind, Object};
 use weft_wire::PeerName;
 
 /// A host's rank among the candidates for a gateway; the lowest carries it.
@@ -88,25 +87,6 @@ impl Gateway {
     }
 }
 
-impl Object for Gateway {
-    const KIND: Kind = Kind::Gateway;
-    type Id = String;
-    const MAX: usize = 64;
-
-    fn id(&self) -> &String {
-        &self.spec.name
-    }
-
-    fn manifest(&self) -> String {
-        // Every field can be represented in JSON.
-        serde_json::to_string(&self.spec).unwrap_or_default()
-    }
-
-    fn parse(manifest: &str) -> Option<Self> {
-        Self::new(serde_json::from_str(manifest).ok()?).ok()
-    }
-}
-
 /// Validates everything that does not depend on the inner address, which may not be allocated yet.
 pub fn check(spec: &api::Gateway) -> Result<(), GatewayError> {
     if !is_name(&spec.name) {
@@ -148,11 +128,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn it_is_read_back_and_what_makes_no_sense_is_refused() {
-        let out = gateway(&json!({ "address": "192.0.2.7", "for": { "out": "yes" } })).unwrap();
-        assert_eq!(Gateway::parse(&out.manifest()), Some(out));
-        let later = r#"{ "name": "out", "to": ["0.0.0.0/0"], "inner": "10.32.0.9/12", "hosts": ["a"], "more": 1 }"#;
-        assert_eq!(Gateway::parse(later), None);
+    fn what_makes_no_sense_is_refused() {
         for (wrong, said) in [
             (json!({ "name": "a b" }), "not a valid gateway name"),
             (json!({ "to": [] }), "needs a destination"),

@@ -1,0 +1,150 @@
+//! The rules in the host's packet filter come back, and those of an exposed host come and go.
+
+use std::net::UdpSocket;
+
+use weft_desired::{Exposed, HostFilter, Masqueraded};
+
+use super::*;
+
+fn bridged_frames_are_filtered() {
+    sh("sysctl -q -w net.bridge.bridge-nf-call-iptables=1 net.bridge.bridge-nf-call-ip6tables=1");
+}
+
+async fn set(host: &mut Host, exposed: Option<Exposed>) {
+    let filter = HostFilter {
+        bridges: [BRIDGE.to_owned()].into(),
+        exposed,
+        ..HostFilter::default()
+    };
+    assert_eq!(
+        host.apply(Part::Filter, |all| all.filter.set(filter)).await,
+        []
+    );
+}
+
+fn exposed(cidr: &str) -> Exposed {
+    Exposed {
+        bridge: BRIDGE.to_owned(),
+        control_port: 6783,
+        masqueraded: vec![Masqueraded {
+            cidr: cidr.parse().unwrap(),
+            is_gateway: false,
+        }],
+    }
+}
+
+async fn filtering_host() -> Host {
+    let mut host = Host::start().await;
+    set(&mut host, None).await;
+    host
+}
+
+#[test]
+fn what_is_flushed_is_put_back() {
+    for tool in ["iptables-legacy", "iptables-nft"] {
+        in_namespace(async |_, _| {
+            bridged_frames_are_filtered();
+            let host = filtering_host().await;
+            for _ in 0..2 {
+                // The filter comes, or is emptied, while the driver is there.
+                sh(&format!("{tool} -P FORWARD DROP; {tool} -F FORWARD"));
+                let back = async {
+                    while !sh(&format!("{tool} -S FORWARD")).contains("--comment weft") {
+                        sleep(Duration::from_millis(50)).await;
+                    }
+                };
+                let back = timeout(Duration::from_secs(5), back).await;
+                assert!(back.is_ok(), "{tool}: not put back");
+            }
+            assert_eq!(host.trouble(Part::Filter), []);
+        });
+    }
+}
+
+#[test]
+fn of_many_rules_that_were_added_in_vain_one_stays() {
+    in_namespace(async |_, _| {
+        bridged_frames_are_filtered();
+        let ours = "DOCKER-USER -i weft -o weft -m comment --comment weft -j ACCEPT";
+        sh(&format!(
+            "iptables-nft -P FORWARD DROP; iptables-nft -N DOCKER-USER; iptables-nft -A FORWARD -j DOCKER-USER
+             for i in 1 2 3 4 5 6 7 8 9; do iptables-nft -I {ours}; done
+             iptables-nft -A DOCKER-USER -i weft -o eth0 -j ACCEPT
+             nft insert rule ip filter DOCKER-USER iifname eth0 ct state new counter"
+        ));
+        let count = || {
+            let rules = sh("nft list chain ip filter DOCKER-USER");
+            let ours = rules.matches("oifname \"weft\"").count();
+            (ours, rules.matches("counter").count())
+        };
+        assert_eq!(count(), (9, 11));
+        let _host = filtering_host().await;
+        assert_eq!(count(), (1, 3));
+    });
+}
+
+#[test]
+fn the_rules_of_an_exposed_host_come_back_and_go() {
+    in_namespace(async |_, _| {
+        bridged_frames_are_filtered();
+        sh("iptables-nft -P FORWARD DROP");
+        let mut host = filtering_host().await;
+        let hidden = sh("nft -s list ruleset");
+        set(&mut host, Some(exposed("10.99.0.1/16"))).await;
+        set(&mut host, Some(exposed("10.32.0.9/12"))).await;
+        assert!(!sh("nft list ruleset").contains("10.99"));
+        assert!(sh("iptables-nft -S FORWARD").contains("FORWARD -o weft"));
+        assert!(sh("nft list table inet weft_expose").contains("masquerade"));
+        assert_eq!(sh("sysctl -n net.ipv4.ip_forward"), "1\n");
+        sh("nft delete table inet weft_expose");
+        until("back", async || {
+            sh("nft list ruleset").contains("masquerade")
+        })
+        .await;
+        set(&mut host, None).await;
+        assert_eq!(sh("nft -s list ruleset"), hidden);
+    });
+}
+
+/// world (192.0.2.2) — host (192.0.2.1, 10.32.0.1) — container (10.32.0.2, no default route).
+#[test]
+fn an_exposed_host_forwards_under_its_own_address() {
+    in_namespace(async |netlink, _| {
+        let mut host = Host::start().await;
+        let (world, container) = (Guest::new(), Guest::new());
+        for (link, guest, addr) in [
+            ("eth0", &world, "192.0.2.2/24"),
+            (END, &container, "10.32.0.2/12"),
+        ] {
+            netlink.add_veth(link, "far").await.unwrap();
+            netlink.set_ns("far", &guest.ns).await.unwrap();
+            guest.sh(&format!("ip addr add {addr} dev far; ip link set far up"));
+        }
+        sh(
+            "ip addr add 192.0.2.1/24 dev eth0; ip link set eth0 up; ip link set weftpl1 master weft up",
+        );
+        world.sh("ip route add 10.32.0.0/12 via 192.0.2.1");
+        assert_eq!(host.expose(&["10.32.0.1/12"]).await, []);
+        set(&mut host, Some(exposed("10.32.0.1/12"))).await;
+        let bind = |guest: &Guest, addr: &str| {
+            let socket = run_in(&guest.ns, || UdpSocket::bind(addr))
+                .unwrap()
+                .unwrap();
+            socket
+                .set_read_timeout(Some(Duration::from_secs(5)))
+                .unwrap();
+            socket
+        };
+        let (server, client) = (
+            bind(&container, "10.32.0.2:7000"),
+            bind(&world, "192.0.2.2:7000"),
+        );
+        client.send_to(b"there", "10.32.0.2:7000").unwrap();
+        let mut buf = [0; 16];
+        let (_, from) = server.recv_from(&mut buf).unwrap();
+        assert_eq!(from.ip(), Ipv4Addr::new(10, 32, 0, 1));
+        server.send_to(b"back", from).unwrap();
+        let (len, _) = client.recv_from(&mut buf).unwrap();
+        assert_eq!(&buf[..len], b"back");
+    });
+}

@@ -1,0 +1,127 @@
+//! A gateway's addresses come, stay while they are wanted, and go by themselves.
+
+use std::net::IpAddr;
+
+use weft_desired::GatewayInstance;
+use weft_wire::resolution::announcement;
+
+use super::*;
+use crate::packet::PacketSender;
+
+async fn set(host: &mut Host, is_active: bool) {
+    let spec =
+        r#"{"name": "out", "to": ["0.0.0.0/0"], "address": "192.0.2.7", "inner": "10.32.0.9/12"}"#;
+    let gateway = gateway::Gateway::new(serde_json::from_str(spec).unwrap());
+    let instance = GatewayInstance {
+        gateway: Arc::new(gateway.unwrap()),
+        is_active,
+        announces: false,
+    };
+    let applied = host.apply(Part::Gateways, |all| all.gateways.set(vec![instance]));
+    assert_eq!(applied.await, []);
+}
+
+fn says(host: &Host, text: &str) -> bool {
+    host.gateway("out")
+        .unwrap()
+        .trouble
+        .is_some_and(|why| why.contains(text))
+}
+
+#[test]
+fn addresses_are_there_while_the_gateway_is_carried() {
+    in_namespace(async |netlink, _| {
+        let mut host = Host::start().await;
+        set(&mut host, true).await;
+        until("no route", async || says(&host, "has no default route")).await;
+        netlink.add_veth("eth0", "far").await.unwrap();
+        netlink.set_up("eth0").await.unwrap();
+        let own = "192.0.2.1".parse().unwrap();
+        netlink.add_address("eth0", own, 24).await.unwrap();
+        let default = ("0.0.0.0".parse().unwrap(), 0);
+        netlink.add_route(default, None, "eth0").await.unwrap();
+        until("no carrier", async || says(&host, "eth0 is down")).await;
+        netlink.set_up("far").await.unwrap();
+        let has = async |link: &str, address: &str| {
+            let all = netlink.list_addresses(link).await.unwrap();
+            all.iter()
+                .any(|(addr, prefix)| format!("{addr}/{prefix}") == address)
+        };
+        let both = async || has("weft", "10.32.0.9/12").await && has("eth0", "192.0.2.7/32").await;
+        until("carried", both).await;
+        // Whoever takes one away is corrected.
+        let inner = "10.32.0.9".parse().unwrap();
+        netlink.del_address("weft", inner, 12).await.unwrap();
+        until("back", both).await;
+        until("known", async || {
+            host.gateway("out").is_some_and(|found| found.has_address)
+        })
+        .await;
+        set(&mut host, false).await;
+        until("given up", async || {
+            !has("weft", "10.32.0.9/12").await && !has("eth0", "192.0.2.7/32").await
+        })
+        .await;
+        set(&mut host, true).await;
+        until("carried again", both).await;
+        // As when the router dies.
+        drop(host);
+        until("expired", async || {
+            !has("weft", "10.32.0.9/12").await && !has("eth0", "192.0.2.7/32").await
+        })
+        .await;
+        assert!(has("eth0", "192.0.2.1/24").await);
+    });
+}
+
+#[test]
+fn an_address_of_the_host_itself_is_left_alone() {
+    in_namespace(async |netlink, _| {
+        let mut host = Host::start().await;
+        netlink.add_bridge("eth0").await.unwrap();
+        netlink.set_up("eth0").await.unwrap();
+        let own = "192.0.2.7".parse().unwrap();
+        netlink.add_address("eth0", own, 24).await.unwrap();
+        set(&mut host, true).await;
+        assert!(says(&host, "is this host's own address"));
+        let all = netlink.host_addresses().await.unwrap();
+        let has = all.iter().find(|has| has.addr == own).unwrap();
+        assert_eq!((has.prefix, has.valid), (24, None));
+    });
+}
+
+#[test]
+fn neighbours_believe_an_announcement() {
+    in_namespace(async |netlink, _| {
+        netlink.add_veth("a", "b").await.unwrap();
+        for link in ["a", "b"] {
+            netlink.set_up(link).await.unwrap();
+        }
+        let (index, sender) = (
+            netlink.link_index("a").await.unwrap(),
+            PacketSender::new().unwrap(),
+        );
+        for (addr, own) in [("10.9.0.1", "10.9.0.2/24"), ("fd09::1", "fd09::2/64")] {
+            let (addr, (own, prefix)): (IpAddr, _) =
+                (addr.parse().unwrap(), own.split_once('/').unwrap());
+            let own = own.parse().unwrap();
+            let added = netlink.add_address("b", own, prefix.parse().unwrap());
+            added.await.unwrap();
+            let [old, new] = [1, 2].map(|n| MacAddr::from_bytes([2, 0, 0, 0, 0, n]));
+            let ip = |words: &str| {
+                let words = words.split(' ');
+                let done = std::process::Command::new("ip").args(words).output();
+                String::from_utf8(done.unwrap().stdout).unwrap()
+            };
+            ip(&format!(
+                "neigh replace {addr} lladdr {old} dev b nud stale"
+            ));
+            let until = Instant::now() + Duration::from_secs(10);
+            while !ip("neigh show dev b").contains(&format!("{addr} lladdr {new}")) {
+                assert!(Instant::now() < until, "{addr}");
+                sender.send(index, &announcement(new, addr)).unwrap();
+                sleep(Duration::from_millis(20)).await;
+            }
+        }
+    });
+}

@@ -1,0 +1,114 @@
+//! Which labels hosts publish for their containers: only those that something selects by.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use weft_api::bypass::OTHER_NETWORKS_LABEL;
+use weft_api::service::HEALTH_LABEL;
+use weft_desired::gateway::Gateway;
+use weft_desired::policy::{Labels, NegatedKeys, Policy, label_keys};
+use weft_desired::service::Service;
+use weft_gossip::{Entry, Topic, WantedLabels};
+use weft_wire::PeerName;
+
+use crate::mesh::Mesh;
+
+/// How long this peer asks for the labels of a dry run.
+const WANTED_LIFETIME: Duration = Duration::from_secs(5);
+
+/// The objects that select containers, from any source.
+#[derive(Debug, Default)]
+pub(crate) struct Selectors {
+    pub(crate) policies: Vec<Arc<Policy>>,
+    pub(crate) gateways: Vec<Arc<Gateway>>,
+    pub(crate) services: Vec<Arc<Service>>,
+}
+
+/// The labels that dry runs ask for, by the peers on which they run. They are never saved.
+#[derive(Debug, Default)]
+pub(crate) struct Wanted {
+    keys: BTreeMap<PeerName, WantedLabels>,
+    /// When this peer's own request ends.
+    until: Option<Instant>,
+}
+
+/// Reduces a container's labels to those that are published.
+pub(super) struct LabelFilter<'a> {
+    keys: BTreeSet<&'a str>,
+    negated: NegatedKeys<'a>,
+}
+
+impl Selectors {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.policies.is_empty() && self.gateways.is_empty() && self.services.is_empty()
+    }
+
+    /// `None` if containers need not be published at all.
+    pub(super) fn filter<'a>(&'a self, wanted: &'a Wanted) -> Option<LabelFilter<'a>> {
+        let policies = || self.policies.iter().map(Arc::as_ref);
+        let mut keys = label_keys(policies());
+        keys.extend((!self.policies.is_empty()).then_some(OTHER_NETWORKS_LABEL));
+        keys.extend((!self.services.is_empty()).then_some(HEALTH_LABEL));
+        let of_gateways = self
+            .gateways
+            .iter()
+            .flat_map(|gateway| gateway.spec().labels.keys());
+        let of_services = self
+            .services
+            .iter()
+            .flat_map(|service| service.spec().labels.keys());
+        let of_dry_runs = wanted.keys.values().flat_map(|wanted| &wanted.0);
+        keys.extend(
+            of_gateways
+                .chain(of_services)
+                .chain(of_dry_runs)
+                .map(String::as_str),
+        );
+        // A gateway for all containers asks for no label, but for their addresses.
+        (!keys.is_empty() || !self.gateways.is_empty()).then(|| LabelFilter {
+            keys,
+            negated: NegatedKeys::of(policies()),
+        })
+    }
+}
+
+impl LabelFilter<'_> {
+    pub(super) fn apply(&self, labels: &Labels) -> Labels {
+        let mut labels = labels.clone();
+        labels.retain(|key, _| self.keys.contains(key.as_str()));
+        self.negated.note_absent(&mut labels);
+        labels
+    }
+}
+
+impl Wanted {
+    /// Asks all hosts for these labels too, for a few seconds.
+    pub(crate) fn ask(&mut self, keys: BTreeSet<&str>, mesh: &mut Mesh, now: Instant) {
+        let own = self.keys.entry(mesh.name()).or_default();
+        own.0.extend(keys.into_iter().map(str::to_owned));
+        mesh.publish(Entry::WantedLabels(own.clone()), now);
+        self.until = Some(now + WANTED_LIFETIME);
+    }
+
+    /// Sets what another peer asks for; returns whether it asks or asked for any.
+    pub(crate) fn set(&mut self, peer: PeerName, keys: Option<WantedLabels>) -> bool {
+        let before = self.keys.remove(&peer);
+        self.keys.extend(keys.map(|keys| (peer, keys)));
+        before.is_some() || self.keys.contains_key(&peer)
+    }
+
+    /// Ends this peer's request if it is time; returns whether it was.
+    pub(crate) fn expire(&mut self, mesh: &mut Mesh, now: Instant) -> bool {
+        let has_ended = self.until.take_if(|until| *until <= now).is_some();
+        if has_ended {
+            self.keys.remove(&mesh.name());
+            mesh.withdraw(&Topic::WantedLabels, now);
+        }
+        has_ended
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.until
+    }
+}

@@ -1,0 +1,520 @@
+//! Brings all that follows from a peer's parts up to date, once at the end of each round.
+//!
+//! ```text
+//!   objects, Kubernetes ──▶ selectors ──▶ published containers ──┐
+//!   networks, exposure, gateways ──▶ links and the host's filter ├──▶ Desired
+//!   containers, routes, registered addresses ──▶ rules ──────────┘
+//!   all parts ──▶ the saved state ──▶ the outbox releases what waited
+//! ```
+//!
+//! Events only mark what is [`Stale`]. Marking too much costs time and nothing else, since a value that comes out the same
+//! makes no new version and no write.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tracing::info;
+use weft_desired::policy::script::{Host, Interface};
+use weft_desired::{
+    ContainerPort, Containers, Exposed, FastDatapath, GatewayRules, HostFilter, Links, Part,
+    PolicyRules, ServiceRules, Subject,
+};
+use weft_dns::{Client, FixedNames};
+use weft_gossip::Kind;
+use weft_router::frames::macs::bindings::BindingView;
+use weft_wire::{Network, NetworkKey, PeerName};
+
+use crate::containers::Selectors;
+use crate::mesh::Key;
+use crate::objects::service;
+use crate::state::Sections;
+use crate::{Effect, Now, Peer, Rule, convert, gateways};
+
+/// How long a new run waits for its peers and the API server to bring it up to date. The tables of the last run stay until then.
+const STARTUP_GRACE: Duration = Duration::from_secs(3);
+
+/// What has been derived, and from what.
+#[derive(Debug)]
+pub(crate) struct Derived {
+    pub(crate) stale: Stale,
+    pub(crate) selectors: Selectors,
+    pub(crate) service_names: Arc<FixedNames>,
+    /// The host's addresses on all its links.
+    pub(crate) host_addresses: BTreeSet<IpAddr>,
+    /// The registered addresses and the peers within reach, as the rules have them.
+    registered: BindingView,
+    reached: BTreeSet<PeerName>,
+    /// The numbers of this host's networks, under which their MACs were placed.
+    numbers: BTreeMap<NetworkKey, Network>,
+    clients: BTreeMap<IpAddr, Client>,
+    /// When the startup grace ends, unless it has.
+    grace: Option<Instant>,
+    /// Whether a neighbour has brought the policies up to date.
+    has_caught_up: bool,
+    /// The neighbours whose connections wait for the policies, each with the version that it waits for once that is known.
+    held: BTreeMap<PeerName, Option<u64>>,
+}
+
+/// What has to be derived again.
+#[derive(Debug, Default)]
+pub(crate) struct Stale {
+    pub(crate) selectors: bool,
+    pub(crate) gateways: bool,
+    pub(crate) links: bool,
+    pub(crate) rules: bool,
+    pub(crate) fast_datapath: bool,
+    pub(crate) forwarding: bool,
+    pub(crate) clients: bool,
+    pub(crate) own_names: bool,
+    pub(crate) state: bool,
+}
+
+impl Derived {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            stale: Stale {
+                fast_datapath: true,
+                ..Stale::default()
+            },
+            selectors: Selectors::default(),
+            service_names: Arc::default(),
+            host_addresses: BTreeSet::new(),
+            registered: BindingView::default(),
+            reached: BTreeSet::new(),
+            numbers: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            grace: Some(now + STARTUP_GRACE),
+            has_caught_up: false,
+            held: BTreeMap::new(),
+        }
+    }
+
+    /// Keeps a neighbour's connection closed until the policies that are known now are in force.
+    pub(crate) fn hold(&mut self, peer: PeerName) {
+        self.held.insert(peer, None);
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.grace
+    }
+}
+
+impl Peer {
+    pub(crate) fn derive(&mut self, now: Now) {
+        let at = now.instant;
+        let mut stale = std::mem::take(&mut self.derived.stale);
+        let mut have_names_changed = self.mesh.take_name_change();
+
+        stale.selectors |= self.objects.take_change();
+        if stale.selectors || stale.state {
+            if let Some(warning) = self.membership(now).finish_rejoining() {
+                self.warnings.add(warning);
+            }
+            stale.selectors |= self.objects.take_change();
+        }
+        self.objects.publish(&mut self.mesh, at);
+        if stale.selectors {
+            have_names_changed |= self.derive_selectors();
+        }
+        if self.networks.take_change() {
+            self.follow_networks(now);
+            (stale.links, stale.forwarding, stale.state) = (true, true, true);
+        }
+        if self
+            .containers
+            .publish(&self.derived.selectors, stale.selectors, &mut self.mesh, at)
+        {
+            (stale.links, stale.clients, stale.state) = (true, true, true);
+        }
+        if stale.selectors || stale.gateways {
+            stale.links |= self.review_gateways(now);
+        }
+        stale.links |= stale.selectors;
+        if stale.links {
+            self.derive_links(now);
+        }
+        if self.mesh.take_forwarding_change() {
+            stale.forwarding = true;
+            stale.rules |= self.have_routes_or_addresses_changed();
+        }
+        stale.rules |= self.derived.grace.take_if(|until| *until <= at).is_some();
+        let are_held = self.derived.held.values().any(Option::is_none)
+            && (self.derived.grace.is_none() || !self.cluster.is_behind());
+        stale.rules |= are_held && !std::mem::replace(&mut self.derived.has_caught_up, true);
+        if stale.rules || stale.links {
+            self.derive_rules();
+        }
+        self.release_held(are_held, at);
+        if stale.fast_datapath {
+            self.derive_fast_datapath(now);
+        }
+        if stale.clients || have_names_changed {
+            self.derive_clients(at);
+        }
+        if stale.own_names {
+            self.outbox.disk.set_names(self.mesh.names().clone());
+        }
+        if stale.state || stale.selectors {
+            self.derive_state();
+        }
+        self.effects
+            .extend(stale.forwarding.then_some(Effect::Forwarding));
+        self.effects
+            .extend(have_names_changed.then_some(Effect::Names));
+        self.effects
+            .extend(self.kernel.take_change().then_some(Effect::Reconcile));
+    }
+
+    /// Returns whether the names of services have changed.
+    fn derive_selectors(&mut self) -> bool {
+        let of_cluster = self.cluster.policies().iter().map(|one| one.policy.clone());
+        self.derived.selectors = Selectors {
+            policies: self.objects.all().chain(of_cluster).collect(),
+            gateways: self.objects.all().collect(),
+            services: self.objects.all().collect(),
+        };
+        let names = self
+            .config
+            .dns
+            .as_ref()
+            .map(|dns| service::names(&self.objects, &dns.domain))
+            .unwrap_or_default();
+        let before = std::mem::replace(&mut self.derived.service_names, Arc::new(names));
+        before != self.derived.service_names
+    }
+
+    /// Registers interfaces under their networks' new numbers, and places the MACs that those numbers have.
+    fn follow_networks(&mut self, now: Now) {
+        self.containers
+            .interfaces
+            .renumber(self.networks.numbers(), &mut self.mesh, now.instant);
+        let numbers: BTreeMap<_, _> = self
+            .networks
+            .up()
+            .map(|(key, number, _)| (key.clone(), number))
+            .collect();
+        let before = std::mem::replace(&mut self.derived.numbers, numbers.clone());
+        for (key, number) in numbers
+            .into_iter()
+            .filter(|(key, number)| before.get(key) != Some(number))
+        {
+            if before.contains_key(&key) {
+                info!(network = %key, %number, "the number of a network has changed, because of a collision with another one");
+            }
+            // Other peers may have published them long ago.
+            let remote = self
+                .mesh
+                .macs()
+                .table()
+                .iter()
+                .filter(|entry| entry.network == number && entry.location.peer().is_some());
+            let remote: Vec<Key> = remote.map(|entry| (number, entry.mac)).collect();
+            remote.into_iter().for_each(|key| self.place(key));
+        }
+    }
+
+    /// Returns whether other gateways need rules here than before.
+    fn review_gateways(&mut self, now: Now) -> bool {
+        let (all, was_candidate) = (
+            &self.derived.selectors.gateways,
+            self.gateways.is_candidate(),
+        );
+        self.gateways.review(
+            all,
+            &self.kernel,
+            self.config.keeps(Rule::Ranks),
+            &mut self.mesh,
+            now,
+        );
+        let desired = &mut self.kernel.desired;
+        desired
+            .gateways
+            .set(self.gateways.instances(all, now.instant));
+        was_candidate != self.gateways.is_candidate()
+            || desired.gateway_rules.gateways != self.gateways.with_uplink(all)
+    }
+
+    fn derive_links(&mut self, now: Now) {
+        let is_gateway = self.gateways.is_candidate();
+        self.exposure
+            .register(is_gateway, &mut self.mesh, now.instant);
+        let ranges: Vec<_> = self
+            .mesh
+            .ipam
+            .iter()
+            .map(|pool| convert::api_cidr(&pool.pool()))
+            .collect();
+        let desired = &mut self.kernel.desired;
+        desired.links.set(Links {
+            exposed: self.exposure.cidrs(),
+            networks: self.networks.desired(),
+        });
+        desired.filter.set(HostFilter {
+            bridges: self
+                .networks
+                .up()
+                .map(|(.., bridge)| bridge.to_owned())
+                .collect(),
+            has_ipv6: ranges.iter().any(|range| range.addr().is_ipv6()),
+            needs_bridge_netfilter: self.cluster.is_node()
+                && self.containers.local().next().is_some(),
+            exposed: (is_gateway || self.exposure.is_exposed()).then(|| Exposed {
+                bridge: self.config.bridge.clone(),
+                control_port: self.config.mesh.port,
+                masqueraded: self.exposure.masqueraded(),
+            }),
+        });
+        desired.ranges.set(ranges);
+    }
+
+    /// Whether something that the rules rest on has changed with the forwarding state.
+    fn have_routes_or_addresses_changed(&self) -> bool {
+        let Derived {
+            selectors,
+            registered,
+            reached,
+            ..
+        } = &self.derived;
+        !selectors.policies.is_empty() && !registered.is_same(&self.mesh.macs().bindings().view())
+            || !selectors.services.is_empty()
+                && !self.mesh.router.routes().unicast.keys().eq(reached)
+    }
+
+    fn derive_rules(&mut self) {
+        self.derived.registered = self.mesh.macs().bindings().view();
+        let (policies, gateway_rules) = (self.policy_rules(), self.gateway_rules());
+        let services = self
+            .objects
+            .ever_had(Kind::Service)
+            .then(|| self.service_rules());
+        if let Some(services) = &services {
+            self.derived.reached = self.mesh.router.routes().unicast.keys().copied().collect();
+            let of_host = if self.exposure.is_exposed() {
+                services.clone()
+            } else {
+                ServiceRules {
+                    is_complete: services.is_complete,
+                    ..ServiceRules::default()
+                }
+            };
+            self.kernel.desired.services.set(of_host);
+        }
+        let containers = Containers {
+            ports: self.container_ports(),
+            services,
+        };
+        let desired = &mut self.kernel.desired;
+        desired.policies.set(policies);
+        desired.containers.set(containers);
+        if self.objects.ever_had(Kind::Gateway) {
+            desired.gateway_rules.set(gateway_rules);
+        }
+    }
+
+    fn policy_rules(&self) -> PolicyRules {
+        let is_complete = self.derived.has_caught_up || self.derived.grace.is_none();
+        let policies = self.derived.selectors.policies.clone();
+        if policies.is_empty() {
+            return PolicyRules {
+                is_complete,
+                ..PolicyRules::default()
+            };
+        }
+        let interfaces = self
+            .containers
+            .interfaces
+            .iter()
+            .map(|interface| Interface {
+                container: interface.container.clone(),
+                port: interface.port.clone(),
+                mac: interface.mac,
+                addresses: interface.addresses.clone(),
+                is_up: interface.is_up(),
+            });
+        let (known_addresses, known_macs) = self.derived.registered.iter().unzip();
+        PolicyRules {
+            policies,
+            namespaces: self.cluster.namespaces(),
+            containers: self.containers.all(),
+            host: Host {
+                addresses: self.own_addresses(),
+                interfaces: interfaces.collect(),
+                known_addresses,
+                known_macs,
+            },
+            is_complete,
+        }
+    }
+
+    /// The addresses by which containers talk to this host itself. Those that weft gives it count at once.
+    pub(crate) fn own_addresses(&self) -> BTreeSet<IpAddr> {
+        let mut addresses = self.derived.host_addresses.clone();
+        addresses.extend(self.exposure.cidrs().iter().map(|cidr| cidr.addr()));
+        addresses.extend(
+            self.config
+                .dns
+                .as_ref()
+                .map(|dns| IpAddr::from(*dns.listen.ip())),
+        );
+        addresses.extend(
+            self.kernel
+                .desired
+                .gateways
+                .iter()
+                .map(|instance| instance.gateway.inner().addr()),
+        );
+        addresses
+    }
+
+    pub(crate) fn service_rules(&self) -> ServiceRules {
+        let mut rules = ServiceRules {
+            services: self.derived.selectors.services.clone(),
+            is_complete: self.derived.grace.is_none(),
+            ..ServiceRules::default()
+        };
+        if !rules.services.is_empty() {
+            rules.reached.extend(self.containers.local().cloned());
+            for (peer, container) in self.containers.remote() {
+                let is_reached = self.mesh.router.routes().unicast.contains_key(&peer);
+                (if is_reached {
+                    &mut rules.reached
+                } else {
+                    &mut rules.lost
+                })
+                .push(container.clone());
+            }
+        }
+        rules
+    }
+
+    fn gateway_rules(&self) -> GatewayRules {
+        let gateways = self.gateways.with_uplink(&self.derived.selectors.gateways);
+        GatewayRules {
+            bridge: self.config.bridge.clone(),
+            containers: if gateways.is_empty() {
+                Vec::new()
+            } else {
+                self.containers.all()
+            },
+            gateways,
+            is_exposed: self.exposure.is_exposed(),
+            is_complete: self.derived.grace.is_none(),
+        }
+    }
+
+    fn container_ports(&self) -> BTreeMap<String, ContainerPort> {
+        let (all, has_routes) = (
+            &self.derived.selectors.gateways,
+            self.objects.ever_had(Kind::Gateway),
+        );
+        let ports = self.containers.interfaces.iter().map(|interface| {
+            let routes = (has_routes && interface.is_on_default_network()).then(|| {
+                gateways::routes(
+                    all,
+                    self.containers.labels(&interface.container).as_ref(),
+                    &interface.addresses,
+                )
+            });
+            (
+                interface.port.clone(),
+                ContainerPort {
+                    network: interface.network.clone(),
+                    mac: interface.mac,
+                    routes,
+                },
+            )
+        });
+        ports.collect()
+    }
+
+    /// Opens the connections whose policies are in force, or have failed. Those that `begin` to wait do so for the present ones.
+    fn release_held(&mut self, begin: bool, now: Instant) {
+        let present = self.kernel.desired.policies.version();
+        self.derived.held.retain(|peer, version| {
+            *version = version.or(begin.then_some(present));
+            let is_enforced =
+                version.is_some_and(|version| self.kernel.has_applied(Part::Policies, version));
+            if is_enforced {
+                self.mesh.handle_enforced(*peer, now);
+            }
+            !is_enforced
+        });
+    }
+
+    pub(crate) fn derive_fast_datapath(&mut self, now: Now) {
+        let port = self.config.fast_datapath();
+        self.kernel.desired.fast_datapath.set(FastDatapath {
+            is_enabled: port.is_ok(),
+            admitted: self.datapaths.admitted(),
+        });
+        let support = match self.kernel.trouble(Part::FastDatapath, &Subject::Host) {
+            // The kernel does not know which addresses a container must not speak from.
+            _ if !self.conflicts().is_empty() => {
+                Err("a container was cut off, see `weft status ipam` there")
+            }
+            Some(why) => port.and(Err(why)),
+            None => port,
+        };
+        self.mesh
+            .router
+            .set_fast_datapath(support.map_err(str::to_owned), now.instant);
+    }
+
+    fn derive_clients(&mut self, now: Instant) {
+        let Some(dns) = &self.config.dns else {
+            return;
+        };
+        let clients = self.containers.clients(&self.mesh, &dns.domain, now);
+        if clients != self.derived.clients {
+            self.derived.clients = clients.clone();
+            self.effects.push_back(Effect::Clients(clients));
+        }
+    }
+
+    fn derive_state(&mut self) {
+        let mut sections = Sections {
+            generation: self.mesh.generation(),
+            stopped_cleanly: self.upkeep.is_stopping,
+            targets: self
+                .mesh
+                .router
+                .targets()
+                .iter()
+                .map(|status| status.target.to_string())
+                .collect(),
+            ..Sections::default()
+        };
+        let history = self.objects.save(&mut sections);
+        self.containers.save(&mut sections, &self.derived.selectors);
+        self.networks.save(&mut sections);
+        self.exposure.save(&mut sections);
+        self.cluster.save(&mut sections);
+        if !self.config.keeps(Rule::Tombstones) {
+            sections
+                .objects
+                .values_mut()
+                .for_each(|all| all.retain(|_, saved| saved.manifest.is_some()));
+        }
+        self.outbox.disk.set(sections, history);
+    }
+
+    /// Starts a write if one is due, and releases the messages and replies that waited for earlier ones.
+    pub(crate) fn flush_outbox(&mut self, now: Now) {
+        if let Some(changes) = self.outbox.disk.poll_write(now) {
+            self.objects.handle_submitted();
+            self.effects.push_back(Effect::Save(Box::new(changes)));
+        }
+        self.effects
+            .extend(std::iter::from_fn(|| self.outbox.poll_message()).map(Effect::Release));
+        self.effects
+            .extend(std::iter::from_fn(|| self.surveys.poll_reply(now)));
+        for (ticket, result) in self.outbox.poll_replies(&self.kernel, now) {
+            if self.exposure.finish(ticket, result.is_err()) {
+                (self.derived.stale.links, self.derived.stale.state) = (true, true);
+            }
+            self.effects.push_back(Effect::Reply(ticket, result));
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Gateways as shared objects. Which host carries one is decided in [`crate::gateways`].
+
+use weft_api::Cidr;
+use weft_desired::gateway::Gateway;
+use weft_gossip::Kind;
+
+use super::Object;
+
+impl Object for Gateway {
+    const KIND: Kind = Kind::Gateway;
+    const MAX: usize = 64;
+
+    fn id(&self) -> String {
+        self.spec().name.clone()
+    }
+
+    fn encode(&self) -> String {
+        // Every field can be represented in JSON.
+        serde_json::to_string(self.spec()).unwrap_or_default()
+    }
+
+    fn decode(manifest: &str) -> Option<Self> {
+        Self::new(serde_json::from_str(manifest).ok()?).ok()
+    }
+
+    fn addresses(&self) -> Vec<Cidr> {
+        vec![self.inner()]
+    }
+}

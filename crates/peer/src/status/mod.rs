@@ -1,0 +1,299 @@
+//! What can be read from a peer. Nothing here changes any state.
+
+mod default_ranges;
+mod report;
+mod views;
+mod warnings;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use weft_api::survey::{Located, Place};
+use weft_api::{ContainerId, gateway, restart, types as api};
+use weft_desired::policy::Labels;
+use weft_desired::{Desired, Part, Subject};
+use weft_dns::NameTable;
+use weft_gossip::{Kind, Revision};
+use weft_ipam::Allocator;
+use weft_router::networks::Networks;
+use weft_wire::{Network, NetworkKey, PeerName};
+
+pub use self::report::Counters;
+pub use self::views::{GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceView};
+pub(crate) use self::warnings::Warnings;
+use crate::objects::password;
+use crate::{Config, Failure, Key, Mesh, Object, Peer, convert, gateways};
+
+impl Peer {
+    /// The settings in force.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Connections, routes, addresses, names and MACs.
+    pub fn mesh(&self) -> &Mesh {
+        &self.mesh
+    }
+
+    /// What this host's kernel should hold.
+    pub fn desired(&self) -> &Desired {
+        &self.kernel.desired
+    }
+
+    /// Whether the kernel has the present version of a part, or has refused it.
+    pub fn is_applied(&self, part: Part) -> bool {
+        self.kernel.is_current(part)
+    }
+
+    /// Whether everything is on the disk, or writing has failed.
+    pub fn is_saved(&self) -> bool {
+        self.outbox.disk.is_settled()
+    }
+
+    /// An object, by its id.
+    pub fn object<T: Object>(&self, id: &str) -> Option<std::sync::Arc<T>> {
+        self.objects.get(id)
+    }
+
+    /// The revisions of all objects, tombstones included.
+    pub fn revisions(&self) -> impl Iterator<Item = (Kind, &String, &Revision)> {
+        self.objects.revisions()
+    }
+
+    /// The valid passwords.
+    pub fn passwords(&self) -> api::Passwords {
+        password::list(&self.objects.passwords, &self.mesh)
+    }
+
+    /// The names that the resolver answers: those of containers and services.
+    pub fn resolvable_names(&self) -> NameTable {
+        let mut names = self.mesh.names().clone();
+        names.fix(self.derived.service_names.clone());
+        names
+    }
+
+    /// The addresses that a name stands for.
+    pub fn find_name(&self, text: &str) -> Result<api::Found, Failure> {
+        let name = self.parse_name(text)?;
+        let addresses = self
+            .derived
+            .service_names
+            .lookup(&name)
+            .map_or_else(|| self.mesh.names().lookup(&name), <[_]>::to_vec);
+        if addresses.is_empty() {
+            return Err(Failure::missing(format!("no container is called {name}")));
+        }
+        Ok(api::Found { addresses })
+    }
+
+    /// The addresses that a local container holds.
+    pub fn lookup(&self, container: &ContainerId) -> api::Addresses {
+        convert::addresses(self.mesh.ipam().lookup(&convert::container(container)))
+    }
+
+    /// The local containers that hold an address.
+    pub fn holders(&self, addr: IpAddr) -> api::Holders {
+        let holders = self
+            .mesh
+            .ipam()
+            .holders()
+            .filter(|(_, held, _)| IpAddr::from(*held) == addr);
+        api::Holders {
+            containers: holders
+                .filter_map(|(id, ..)| ContainerId::new(id.as_str()).ok())
+                .collect(),
+        }
+    }
+
+    /// Addresses that our containers must not send from, because others hold them after two rings met. They are sorted.
+    pub fn conflicts(&self) -> Vec<IpAddr> {
+        let conflicts = self.mesh.ipam().iter().flat_map(Allocator::conflicts);
+        let mut addresses: Vec<IpAddr> = conflicts.map(|conflict| conflict.addr.into()).collect();
+        addresses.sort_unstable();
+        addresses
+    }
+
+    /// Where containers with this address are, in whatever network.
+    pub fn locate(&self, address: IpAddr) -> Located {
+        let (nicknames, numbers) = (self.mesh.nicknames(), self.networks.numbers());
+        let mut places = Vec::new();
+        for key in std::iter::once(&NetworkKey::Default).chain(numbers.keys()) {
+            for (location, mac) in self
+                .mesh
+                .macs()
+                .bindings()
+                .holders(numbers.number(key).unwrap_or_default(), address)
+            {
+                let peer = location.peer().unwrap_or(self.mesh.name());
+                places.push(Place {
+                    network: key.clone(),
+                    bridge: self.networks.bridge(key).map(str::to_owned),
+                    mac,
+                    peer,
+                    nickname: nicknames.get(&peer).cloned().unwrap_or_default(),
+                    reachable: self.mesh.reach(peer),
+                    address,
+                });
+            }
+        }
+        Located { places }
+    }
+
+    /// What attaching a container to the default network needs to know.
+    pub fn network(&self) -> api::Network {
+        let (ipam, dns) = (&self.config.ipam, self.config.dns.as_ref());
+        let mut subnets = ipam.default_subnets.iter().map(convert::api_cidr);
+        let is_forwarding = self.kernel.is_current(Part::Filter)
+            && self
+                .kernel
+                .trouble(Part::Filter, &Subject::Exposed)
+                .is_none();
+        api::Network {
+            key: NetworkKey::Default,
+            number: 0,
+            bridge: self.config.bridge.clone(),
+            mtu: self.config.mesh.mtu,
+            fast: self.config.fast_datapath().is_ok(),
+            dns: dns.map(|dns| *dns.listen.ip()),
+            domain: dns.map(|dns| dns.domain.to_string()),
+            default_subnet: subnets.next(),
+            default_subnet6: subnets.next(),
+            pool: ipam.pools.first().map(convert::api_cidr),
+            gateways: self.exposure.gateways().filter(|_| is_forwarding).collect(),
+        }
+    }
+
+    /// What attaching a container to a network needs to know.
+    pub fn network_of(&self, key: &NetworkKey) -> Result<api::Network, Failure> {
+        let (_, number, bridge) = self.networks.up().find(|(other, ..)| *other == key).ok_or_else(|| {
+            Failure::missing(format!("this host is not in the network {key}")).hint(
+                "it is as soon as a container uses it: `weft attach --network NETWORK CONTAINER`, or a network of Docker's",
+            )
+        })?;
+        Ok(api::Network {
+            key: key.clone(),
+            number: number.into(),
+            bridge: bridge.to_owned(),
+            // Only the default network has a VXLAN.
+            fast: false,
+            ..self.network()
+        })
+    }
+
+    /// The networks that a container uses.
+    pub fn networks_of(&self, container: &ContainerId) -> api::UsedNetworks {
+        let used = self
+            .networks
+            .users()
+            .filter(|(_, user, _)| *user == container.as_str());
+        let networks = used.filter_map(|(key, _, how)| {
+            Some(api::UsedNetwork {
+                network: self.network_of(key).ok()?,
+                multicast: how.multicast,
+            })
+        });
+        api::UsedNetworks {
+            networks: networks.collect(),
+        }
+    }
+
+    /// All local users of networks.
+    pub fn network_users(&self) -> api::NetworkUsers {
+        let users: BTreeSet<&String> = self.networks.users().map(|(_, user, _)| user).collect();
+        api::NetworkUsers {
+            users: users
+                .into_iter()
+                .filter_map(|user| ContainerId::new(user).ok())
+                .collect(),
+        }
+    }
+
+    /// The networks that this host has, each with its number and its bridge; the default one first.
+    pub fn local_networks(&self) -> impl Iterator<Item = (&NetworkKey, Network, &str)> {
+        self.networks.up()
+    }
+
+    /// The networks of all hosts, and their numbers.
+    pub fn network_numbers(&self) -> &Networks {
+        self.networks.numbers()
+    }
+
+    /// The registered MACs and addresses of local containers that may get TCP packets of more than 64 KiB.
+    pub fn big_tcp_interfaces(&self) -> impl Iterator<Item = (Key, &[IpAddr])> {
+        let interfaces = self
+            .containers
+            .interfaces
+            .with_big_tcp()
+            .filter(|_| self.config.mesh.big_tcp);
+        interfaces.filter_map(|interface| Some((interface.key?, interface.addresses.as_slice())))
+    }
+
+    /// The local containers with an interface, each with the labels that its engine has reported.
+    pub fn engine_labels(&self) -> impl Iterator<Item = (&str, &Labels)> {
+        let containers = self
+            .containers
+            .interfaces
+            .iter()
+            .map(|interface| interface.container.as_str());
+        containers
+            .filter_map(|container| Some((container, self.containers.engine_labels(container)?)))
+    }
+
+    /// How a container was attached.
+    pub fn attachments(&self, container: &ContainerId) -> restart::Attachments {
+        self.containers
+            .restarts
+            .attachments(container.as_str(), self.mesh.names())
+    }
+
+    /// The routes that a local container gets through gateways.
+    pub fn gateway_routes(&self, container: &ContainerId) -> gateway::GatewayRoutes {
+        let interfaces = self
+            .containers
+            .interfaces
+            .of(container.as_str())
+            .filter(|one| one.is_on_default_network());
+        let addresses: Vec<IpAddr> = interfaces
+            .flat_map(|interface| interface.addresses.clone())
+            .collect();
+        let labels = self.containers.labels(container.as_str());
+        let routes = gateways::routes(
+            &self.derived.selectors.gateways,
+            labels.as_ref(),
+            &addresses,
+        );
+        gateway::GatewayRoutes {
+            routes: routes
+                .into_iter()
+                .map(|(to, via)| gateway::GatewayRoute { to, via })
+                .collect(),
+        }
+    }
+
+    /// The peer that carries a gateway, as far as this host is concerned.
+    pub fn carrier(&self, gateway: &str) -> Option<PeerName> {
+        Some(
+            self.gateways
+                .carrier(&*self.objects.get(gateway)?, &self.mesh)?
+                .peer,
+        )
+    }
+
+    /// Whether a local container has the table of services, if there are any, as of this `version` of the desired containers.
+    pub fn reaches_services(&self, container: &ContainerId, version: u64) -> bool {
+        let mut interfaces = self
+            .containers
+            .interfaces
+            .of(container.as_str())
+            .filter(|one| one.is_on_default_network());
+        let has_table = |port: &String| {
+            self.kernel
+                .trouble(Part::Containers, &Subject::Services(port.clone()))
+                .is_none()
+        };
+        self.derived.selectors.services.is_empty()
+            || interfaces.all(|interface| {
+                self.kernel.has_applied(Part::Containers, version) && has_table(&interface.port)
+            })
+    }
+}

@@ -1,0 +1,266 @@
+//! The status report: the parts' data in the API's types, gathered in one pass so that it is consistent.
+
+use std::collections::BTreeSet;
+
+use weft_api::survey::Host;
+use weft_api::{ContainerId, Report, report as out};
+use weft_router::frames::macs::table::{Kind, MacEntry};
+use weft_wire::PeerName;
+
+use crate::convert::{self, Reasons};
+use crate::{DatapathChanges, Now, Peer};
+
+/// The most connections, targets, waiting containers and warnings in a survey's answer, so that it fits one message.
+const MAX_LISTED: usize = 512;
+
+/// Counters that are not part of the report.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Counters {
+    /// Connections that ended after they were established.
+    pub terminations: u64,
+    /// How often frames to a peer changed their datapath.
+    pub datapath_changes: DatapathChanges,
+}
+
+impl Peer {
+    /// The status, without the drops of the data plane and the resolver's upstream servers, which only the host knows.
+    pub fn report(&self, now: Now) -> Report {
+        let (ipam, nicknames) = (self.mesh.ipam(), self.mesh.nicknames());
+        let default = ipam.default_allocator();
+        let further = ipam
+            .iter()
+            .filter(|pool| Some(pool.pool()) != default.map(|default| default.pool()));
+        let unlabelled = self
+            .containers
+            .interfaces
+            .iter()
+            .filter(|one| self.containers.labels(&one.container).is_none());
+        let mut report = Report {
+            version: self.config.version.to_owned(),
+            router: self.router_report(now),
+            ipam: default.map(|pool| convert::ipam(pool, &nicknames)),
+            pools: further
+                .map(|pool| convert::ipam(pool, &nicknames))
+                .collect(),
+            dns: self.dns_report(),
+            network: self.network(),
+            copied_state: self.config.copied_state.clone(),
+            networks: self.networks.report(),
+            policies: self.derived.selectors.policies.len(),
+            unlabelled: unlabelled
+                .map(|interface| interface.container.clone())
+                .collect(),
+            kubernetes: self.cluster.report(),
+            // Missing connections come first.
+            warnings: [self.lost_peers(now), self.own_warnings(now)].concat(),
+        };
+        if let Some(why) = self.outbox.disk.failure() {
+            self.blame_disk(&mut report, why);
+        }
+        report
+    }
+
+    /// What the metrics have beside the report and the mesh.
+    pub fn counters(&self) -> Counters {
+        Counters {
+            terminations: self.upkeep.terminations,
+            datapath_changes: self.datapaths.changes(),
+        }
+    }
+
+    /// Marks waiting requests as blocked by the disk. Other peers cannot help then, and removing them would do harm.
+    fn blame_disk(&self, report: &mut Report, why: &str) {
+        let waits_for = format!("waiting for the disk of this host: {why}");
+        for pool in report.ipam.iter_mut().chain(&mut report.pools) {
+            pool.fenced = false;
+            for pending in &mut pool.pending {
+                pending.waits_for.clone_from(&waits_for);
+            }
+        }
+        if let Some(pool) = &mut report.ipam {
+            pool.pending.extend(
+                self.outbox
+                    .waiting_containers()
+                    .map(|container| out::Pending {
+                        container: container.clone(),
+                        wants: "an address".to_owned(),
+                        waits_for: waits_for.clone(),
+                    }),
+            );
+        }
+    }
+
+    /// This host's description for a survey.
+    pub(crate) fn describe(&mut self, now: Now) -> Host {
+        if let Some(cached) = self.surveys.description(now) {
+            return cached;
+        }
+        let (nicknames, connections) = (self.mesh.nicknames(), self.connections(now));
+        let pending = self
+            .mesh
+            .ipam()
+            .iter()
+            .flat_map(|pool| convert::ipam(pool, &nicknames).pending);
+        let host = Host {
+            name: self.mesh.name(),
+            nickname: self.mesh.info().nickname.to_string(),
+            version: self.config.version.to_owned(),
+            time_ms: 0,
+            ahead_ms: 0,
+            mtu: self.config.mesh.mtu,
+            port: self.config.mesh.port,
+            names: format!("{:016x}", self.mesh.names().checksum()),
+            pending: pending.take(MAX_LISTED).collect(),
+            targets: self.targets(&connections).take(MAX_LISTED).collect(),
+            connections: connections.into_iter().take(MAX_LISTED).collect(),
+            warnings: self
+                .own_warnings(now)
+                .into_iter()
+                .take(MAX_LISTED)
+                .collect(),
+        };
+        self.surveys.set_description(host, now)
+    }
+
+    fn router_report(&self, now: Now) -> out::Router {
+        let (config, routes, connections) = (
+            &self.config.mesh,
+            self.mesh.router().routes(),
+            self.connections(now),
+        );
+        let target_status: Vec<_> = self.targets(&connections).collect();
+        out::Router {
+            protocol: format!("weft {}", weft_wire::control::PROTOCOL),
+            name: self.mesh.name(),
+            nickname: self.mesh.info().nickname.to_string(),
+            encryption: if config.password {
+                out::Encryption::Enabled
+            } else {
+                out::Encryption::Open
+            },
+            discovery: config.discovery,
+            cluster: config.cluster.clone(),
+            port: config.port,
+            targets: target_status
+                .iter()
+                .map(|status| status.target.clone())
+                .collect(),
+            target_status,
+            connections,
+            peers: self.peers(),
+            trusted_subnets: config.trusted.clone(),
+            unicast_routes: routes
+                .unicast
+                .iter()
+                .map(|(&destination, &via)| out::UnicastRoute { destination, via })
+                .collect(),
+            flood_routes: routes
+                .flood()
+                .iter()
+                .map(|(&origin, via)| out::FloodRoute {
+                    origin,
+                    via: via.clone(),
+                })
+                .collect(),
+            macs: self.macs(now),
+            drops: Default::default(),
+        }
+    }
+
+    /// What became of each address that is dialled.
+    fn targets(&self, connections: &[out::Connection]) -> impl Iterator<Item = out::TargetStatus> {
+        self.mesh
+            .router()
+            .targets()
+            .into_iter()
+            .map(|target| convert::target(target, &self.reasons(), connections))
+    }
+
+    pub(super) fn connections(&self, now: Now) -> Vec<out::Connection> {
+        let connections = self.mesh.router().connections().into_iter();
+        connections
+            .map(|status| convert::connection(status, &self.reasons(), now.instant))
+            .collect()
+    }
+
+    fn reasons(&self) -> Reasons {
+        Reasons {
+            port: self.config.mesh.port,
+            password: self.config.mesh.password,
+        }
+    }
+
+    fn peers(&self) -> Vec<out::Peer> {
+        let (mesh, links) = (&self.mesh, self.mesh.links());
+        let mut known = BTreeSet::from([mesh.name()]);
+        known.extend(mesh.router().topology().peers());
+        known.extend(links.info().keys());
+        let nicknames = mesh.nicknames();
+        let nickname = |name: PeerName| nicknames.get(&name).cloned().unwrap_or_default();
+        let peer = |name: PeerName| {
+            let (info, links): (_, Vec<_>) = if name == mesh.name() {
+                (Some(mesh.info()), links.published().collect())
+            } else {
+                (links.info().get(&name), links.of(name).collect())
+            };
+            let links = links.into_iter().map(|(to, link)| out::Link {
+                peer: to,
+                nickname: nickname(to),
+                address: link.address.to_string(),
+                outbound: link.outbound,
+                established: link.established,
+            });
+            out::Peer {
+                name,
+                nickname: nickname(name),
+                uid: info.map(|info| info.uid.to_string()).unwrap_or_default(),
+                version: info.map(|info| info.version.clone()),
+                links: links.collect(),
+                reachable: mesh.reach(name),
+            }
+        };
+        known.into_iter().map(peer).collect()
+    }
+
+    fn macs(&self, now: Now) -> Vec<out::Mac> {
+        let (macs, nicknames) = (self.mesh.macs(), self.mesh.nicknames());
+        let report = |entry: MacEntry| {
+            let peer = entry.location.peer().unwrap_or(self.mesh.name());
+            out::Mac {
+                mac: entry.mac,
+                peer,
+                nickname: nicknames.get(&peer).cloned().unwrap_or_default(),
+                known: match entry.claim {
+                    Some(Kind::Registered) => out::Known::Registered,
+                    Some(Kind::Learned) => out::Known::Told,
+                    None => out::Known::Seen,
+                },
+                addresses: macs
+                    .bindings()
+                    .addresses(entry.network, entry.mac, entry.location)
+                    .collect(),
+                age_s: now.since(entry.last_seen).as_secs(),
+            }
+        };
+        macs.table().iter().map(report).collect()
+    }
+
+    fn dns_report(&self) -> Option<out::Dns> {
+        let dns = self.config.dns.as_ref()?;
+        let entries = self.mesh.names().records().filter_map(|record| {
+            Some(out::Name {
+                name: record.name.to_string(),
+                container: ContainerId::new(record.container.clone()).ok()?,
+                origin: record.origin,
+                address: record.addr,
+            })
+        });
+        Some(out::Dns {
+            domain: dns.domain.to_string(),
+            addresses: vec![dns.listen.into()],
+            upstream: Vec::new(),
+            ttl: dns.ttl,
+            entries: entries.collect(),
+        })
+    }
+}

@@ -1,0 +1,16 @@
+//! Reads the host's clocks.
+
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use weft_peer::Now;
+
+/// This moment.
+pub(crate) fn now() -> Now {
+    Now {
+        instant: Instant::now(),
+        unix: SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default(),
+        uptime: weft_linux::uptime(),
+    }
+}
