@@ -1,49 +1,50 @@
 //! The fuzz target for what a member may publish for all hosts to turn into kernel rules: policies, services and gateways.
 
-use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
+use std::sync::Arc;
 
-use weft_desired::gateway::{Carried, Gateway};
-use weft_desired::policy::script::Host;
-use weft_desired::policy::{Container, Labels, Namespaces, Parts, Policy, compile};
-use weft_desired::service::{Balanced, Service};
+use weft_desired::gateway::{self, Gateway};
+use weft_desired::nft::{Map, Name, Step, Table, Verdict};
+use weft_desired::policy::{self, Container, Labels, Policy};
+use weft_desired::service::{self, Service};
+use weft_desired::{GatewayRules, PolicyRules, ServiceRules};
 use weft_peer::Object;
 
-/// A manifest of any kind: it is passed on unchanged, and nothing in it breaks out of its place in an nftables script.
+/// A manifest of any kind: it is passed on unchanged, and its table is one that the kernel can take.
 pub(super) fn run(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else {
         return;
     };
-    let labels = Labels::from([("role".to_owned(), "db".to_owned())]);
     let addresses: [IpAddr; 2] = [[10, 32, 0, 1].into(), [0xfd57, 0, 0, 0, 0, 0, 0, 1].into()];
+    let containers = vec![Arc::new(Container {
+        labels: Some(Labels::from([("role".to_owned(), "db".to_owned())])),
+        addresses: addresses.to_vec(),
+        port: Some("weftpl1".to_owned()),
+    })];
     if let Some(policy) = parse::<Policy>(text) {
-        let container = Container {
-            labels: Some(labels.clone()),
-            addresses: addresses.to_vec(),
-            port: Some("weftpl1".to_owned()),
+        let rules = PolicyRules {
+            policies: vec![policy.into()],
+            containers: containers.clone(),
+            ..PolicyRules::default()
         };
-        let verdicts = compile([&policy], &[container], &Namespaces::new());
-        let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        check(&weft_desired::policy::script(
-            &verdicts,
-            &Host::default(),
-            &hasher,
-        ));
+        check(&policy::Builder::default().build(&rules).expect("a table"));
     }
     if let Some(service) = parse::<Service>(text) {
-        let containers = [(&labels, &addresses[..])].into_iter();
-        check(&weft_desired::service::rules(&[Balanced::new(
-            service.into(),
-            containers,
-        )]));
+        let rules = ServiceRules {
+            services: vec![service.into()],
+            reached: containers.clone(),
+            ..ServiceRules::default()
+        };
+        check(&service::Builder::default().build(&rules).expect("a table"));
     }
     if let Some(gateway) = parse::<Gateway>(text) {
-        let users = gateway.user(&labels, &addresses).into_iter().collect();
-        check(&weft_desired::gateway::rules(
-            "weft",
-            &[Carried { gateway, users }],
-            true,
-        ));
+        let rules = GatewayRules {
+            bridge: "weft".to_owned(),
+            gateways: vec![gateway.into()],
+            containers,
+            ..GatewayRules::default()
+        };
+        check(&gateway::Builder::default().build(&rules).expect("a table"));
     }
 }
 
@@ -54,17 +55,26 @@ fn parse<T: Object>(text: &str) -> Option<T> {
     Some(object)
 }
 
-fn check(parts: &Parts) {
-    for script in parts.values().flatten() {
-        let is_plain = |c: char| c.is_ascii_graphic() && !"\\$#".contains(c) || " \n".contains(c);
-        assert!(script.chars().all(is_plain), "{script}");
-        assert_eq!(
-            script.matches('{').count(),
-            script.matches('}').count(),
-            "{script}"
-        );
-        let is_closed = |line: &str| line.matches('"').count() % 2 == 0;
-        assert!(script.lines().all(is_closed), "{script}");
+/// Every name fits and can be printed, and every rule refers to chains and sets that exist.
+fn check(table: &Table) {
+    for name in table.chains.keys().chain(table.sets.keys()) {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
+        assert!(name.len() < 256 && name.chars().all(is_plain), "{name}");
+    }
+    let key_length = |set: &Name| table.sets[set].key.len();
+    for step in table
+        .chains
+        .values()
+        .flat_map(|chain| &chain.rules)
+        .flat_map(|rule| &rule.steps)
+    {
+        if let Step::Lookup { key, set, .. } | Step::Record { key, set, .. } = step {
+            assert_eq!(key_length(set), key.len(), "{step:?}");
+        } else if let Step::Vmap(_, Map::Named(map)) = step {
+            assert_eq!(key_length(map), 1, "{step:?}");
+        } else if let Step::Verdict(Verdict::Jump(chain) | Verdict::Goto(chain)) = step {
+            assert!(table.chains.contains_key(chain), "{step:?}");
+        }
     }
 }
 

@@ -11,8 +11,7 @@ use weft_api::Cidr;
 use weft_wire::{MacAddr, NetworkKey};
 
 use crate::gateway::Gateway;
-use crate::policy::script::Host;
-use crate::policy::{Container, Namespaces, Policy};
+use crate::policy::{Container, Host, Namespaces, Policy};
 use crate::service::Service;
 
 /// The links of this host's networks. Those of the default network are fixed when the router starts.

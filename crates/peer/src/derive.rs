@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tracing::info;
-use weft_desired::policy::script::{Host, Interface};
+use weft_desired::policy::{Host, Interface};
 use weft_desired::{
     ContainerPort, Containers, Exposed, FastDatapath, GatewayRules, HostFilter, Links, Part,
     PolicyRules, ServiceRules, Subject,

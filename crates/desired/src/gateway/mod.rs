@@ -8,12 +8,10 @@
 //! There is no election: the first candidate that is able and reachable carries the gateway. Each host decides locally,
 //! so two hosts that cannot see each other may both carry it, each for the containers that it reaches.
 //!
-//! Nothing here does I/O or reads a clock. Start with [`Gateway`].
+//! Nothing here does I/O or reads a clock. Start with [`Gateway`], then [`Builder`].
 
 mod object;
-pub mod rules;
 mod table;
 
 pub use object::{Gateway, GatewayError, Rank, check};
-pub use rules::{Carried, LIST_COMMAND, Parts, rules};
 pub use table::{Builder, TABLE};

@@ -28,9 +28,12 @@ mod isolation;
 mod members;
 mod spoofing;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::RandomState;
+use std::net::IpAddr;
 use std::sync::Arc;
+
+use weft_wire::MacAddr;
 
 use self::isolation::Isolation;
 use self::members::Query;
@@ -41,6 +44,34 @@ use crate::policy::{Container, Direction, Namespaces};
 
 /// The table that holds all policy rules.
 pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_policy");
+
+/// What the rules need to know beside policies and containers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Host {
+    /// The host's own addresses; all traffic between them and its containers passes.
+    pub addresses: BTreeSet<IpAddr>,
+    /// The interfaces of its containers.
+    pub interfaces: Vec<Interface>,
+    /// The addresses that are registered on any host.
+    pub known_addresses: BTreeSet<IpAddr>,
+    /// The MACs that are registered on any host.
+    pub known_macs: BTreeSet<MacAddr>,
+}
+
+/// An interface of a local container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Interface {
+    /// The container's id.
+    pub container: String,
+    /// The host's end of it.
+    pub port: String,
+    /// Its MAC.
+    pub mac: MacAddr,
+    /// Its addresses.
+    pub addresses: Vec<IpAddr>,
+    /// Whether it exists already, and so may have open flows.
+    pub is_up: bool,
+}
 
 /// Builds the table again and again, and recomputes only what a changed container or policy touches.
 #[derive(Debug)]

@@ -11,10 +11,8 @@
 
 mod backends;
 mod object;
-pub mod rules;
 mod table;
 
-pub use backends::{balance, overshadowed};
+pub use backends::{Balanced, balance, overshadowed};
 pub use object::{Service, ServiceError, check};
-pub use rules::{Balanced, LIST_COMMAND, Parts, marks, rules};
 pub use table::{Builder, TABLE};

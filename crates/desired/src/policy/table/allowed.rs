@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Way;
 use super::members::{PortName, Query};
 use crate::nft::{Chain, Field, Ip, Name, Rule};
-use crate::policy::compile::PeerSelector;
+use crate::policy::container::PeerSelector;
 use crate::policy::manifest::{IpBlock, Number, Peer, Port};
 use crate::policy::{Direction, Policy, Protocol};
 

@@ -11,8 +11,7 @@ use super::base::{self, DENY, ISOLATED, ISOLATED_EGRESS, KNOWN, MIDSTREAM};
 use super::members::Query;
 use crate::PolicyRules;
 use crate::nft::{Chain, Name, Rule, Set, Table, Type, Verdict};
-use crate::policy::script::Host;
-use crate::policy::{Container, Direction, Policy};
+use crate::policy::{Container, Direction, Host, Policy};
 
 /// Stands for a policy in the table: its id, and a number if an earlier one has the same. A policy of Kubernetes may.
 type Label = Arc<str>;

@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use crate::nft::{Ip, Key, Name, Set, Type, Value};
-use crate::policy::compile::{PeerSelector, named_port};
+use crate::policy::container::{PeerSelector, named_port};
 use crate::policy::{Container, Namespaces, Protocol};
 
 /// What a set holds.

@@ -9,7 +9,6 @@ use weft_wire::MacAddr;
 
 use super::*;
 use crate::nft::{Change, Data, Rule, Step, Test, Value, Verdict, diff};
-use crate::policy::script::Interface;
 use crate::policy::{self, Labels, Packet, Policy, Protocol, compile, denied};
 
 fn labels(text: &str) -> Labels {

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::policy::container::NAMESPACE_NAME;
 
 /// A container on this host: its address and its labels.
 fn container(addr: &str, labels: &str) -> Container {
@@ -285,10 +286,8 @@ fn a_container_whose_labels_are_not_known_yet_is_shut() {
     let verdicts = compile([&ingress], &containers, &Namespaces::new());
     assert_eq!(denials(&verdicts, "10.0.0.2 > 10.0.0.1"), "ingress of ");
     assert_eq!(denials(&verdicts, "10.0.0.1 > 10.0.0.2"), "");
-    assert_eq!(
-        compile([], &containers, &Namespaces::new()),
-        Verdicts::default()
-    );
+    let verdicts = compile([], &containers, &Namespaces::new());
+    assert_eq!(denials(&verdicts, "10.0.0.2 > 10.0.0.1"), "");
 }
 
 #[test]
