@@ -58,7 +58,7 @@ struct AddressState {
 struct Lockout {
     until: Instant,
     /// A connection was turned away because of it already.
-    told: bool,
+    reported: bool,
 }
 
 /// Why a connection is not taken.
@@ -83,7 +83,7 @@ impl HandshakeLimits {
         let visitor = self.visitor(from, now);
         if let Some(silence) = &mut visitor.silence {
             if now < silence.until {
-                let first = !std::mem::replace(&mut silence.told, true);
+                let first = !std::mem::replace(&mut silence.reported, true);
                 return Err(HandshakeRefusal::Silent { first });
             }
         }
@@ -108,8 +108,10 @@ impl HandshakeLimits {
 
     /// The address with most unfinished connections, and how many those are.
     fn busiest(&self) -> Option<(IpAddr, usize)> {
-        let busiest = self.visitors.iter().max_by_key(|(_, v)| v.unfinished);
-        busiest.map(|(ip, v)| (*ip, v.unfinished))
+        self.visitors
+            .iter()
+            .max_by_key(|(_, v)| v.unfinished)
+            .map(|(ip, v)| (*ip, v.unfinished))
     }
 
     /// A connection from there led to a peer.
@@ -141,7 +143,10 @@ impl HandshakeLimits {
         if silenced {
             visitor.wrong.clear();
             let until = now + LOCKOUT_TIME;
-            visitor.silence = Some(Lockout { until, told: false });
+            visitor.silence = Some(Lockout {
+                until,
+                reported: false,
+            });
         }
         silenced
     }
@@ -167,8 +172,9 @@ impl HandshakeLimits {
     fn make_room(&mut self) {
         let idle = self.visitors.iter().filter(|(_, v)| v.unfinished == 0);
         // Strangers go before peers.
-        let oldest = idle.min_by_key(|(_, v)| (v.peer, v.last));
-        let oldest = oldest.map(|(ip, _)| *ip);
+        let oldest = idle
+            .min_by_key(|(_, v)| (v.peer, v.last))
+            .map(|(ip, _)| *ip);
         if let Some(oldest) = oldest {
             self.visitors.remove(&oldest);
         }

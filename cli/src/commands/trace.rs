@@ -120,20 +120,21 @@ pub(crate) async fn trace(client: &Client, from: &str, to: &Destination) -> anyh
     let is_held = |addr: &IpAddr| report.holders().any(|holder| holder.cidr.addr() == *addr);
     let has: Vec<IpAddr> = all.map(|(addr, _)| *addr).filter(is_held).collect();
     let target = addresses_for(&report, &has, &to.target)?;
-    let pairs = has
+    let mut pairs = has
         .iter()
-        .flat_map(|own| target.iter().map(move |other| (*own, *other)));
-    let mut pairs = pairs.filter(|(own, other)| own.is_ipv4() == other.is_ipv4());
+        .flat_map(|own| target.iter().map(move |other| (*own, *other)))
+        .filter(|(own, other)| own.is_ipv4() == other.is_ipv4());
     let Some((own, other)) = pairs.next() else {
-        let found = match has.is_empty() {
-            true => format!("{from} is not on the network: `weft attach` puts it there"),
-            false => format!("{from} and {} have no address family in common", to.target),
+        let found = if has.is_empty() {
+            format!("{from} is not on the network: `weft attach` puts it there")
+        } else {
+            format!("{from} and {} have no address family in common", to.target)
         };
         trace.add(&us, false, found);
         return Ok(trace);
     };
     trace.add(&us, true, format!("{from} has {own}"));
-    if let Err(why) = way_out(&ns, &has, other) {
+    if let Err(why) = check_route(&ns, &has, other) {
         trace.add(&us, false, why);
         return Ok(trace);
     }
@@ -156,7 +157,7 @@ pub(crate) async fn trace(client: &Client, from: &str, to: &Destination) -> anyh
 
 /// Checks that the sender's traffic leaves by an interface with one of these addresses. Nothing is sent: connecting a
 /// UDP socket only looks up the route.
-fn way_out(ns: &NetNs, own: &[IpAddr], to: IpAddr) -> Result<(), String> {
+fn check_route(ns: &NetNs, own: &[IpAddr], to: IpAddr) -> Result<(), String> {
     let any: IpAddr = match to {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -265,12 +266,12 @@ async fn namespace(report: &Report, from: &str) -> anyhow::Result<NetNs> {
         (None, Ok(target)) => Container::find(&target).await.ok(),
         (None, Err(_)) => None,
     };
-    let ns = found.and_then(|found| found.ns);
-    ns.ok_or_else(|| match addresses.is_empty() {
-        true => unknown(from),
-        false => anyhow!(
-            "{from} does not run on this host: trace from the host it is on (`weft ping {from}` says which)"
-        ),
+    found.and_then(|found| found.ns).ok_or_else(|| {
+        if addresses.is_empty() {
+            unknown(from)
+        } else {
+            anyhow!("{from} does not run on this host: trace from the host it is on (`weft ping {from}` says which)")
+        }
     })
 }
 
@@ -291,9 +292,9 @@ mod tests {
         // Loopback is down in a fresh one, and there is nothing else.
         let ns = NetNs::create().unwrap();
         let own = IpAddr::from([127, 0, 0, 1]);
-        let why = way_out(&ns, &[own], own).unwrap_err();
+        let why = check_route(&ns, &[own], own).unwrap_err();
         assert!(why.contains("no route"), "{why}");
-        assert_eq!(way_out(&NetNs::current().unwrap(), &[own], own), Ok(()));
+        assert_eq!(check_route(&NetNs::current().unwrap(), &[own], own), Ok(()));
     }
 
     #[test]

@@ -73,9 +73,10 @@ fn headline(report: &Report, paint: Paint) -> String {
     };
     let containers = output::count(containers.len(), "container");
     let line = format!("weft is up: {peers}, {containers}");
-    let line = match reached == known {
-        true => paint.good(&line),
-        false => paint.fair(&line),
+    let line = if reached == known {
+        paint.good(&line)
+    } else {
+        paint.fair(&line)
     };
     line + "\n"
 }
@@ -316,8 +317,11 @@ fn server(addr: &std::net::SocketAddr) -> String {
 fn counted_connections(connections: &[Connection]) -> String {
     let count = |state| connections.iter().filter(|c| c.state == state).count();
     let counts = ConnectionState::ALL.map(|state| (count(state), state));
-    let counts = counts.iter().filter(|(n, _)| *n > 0);
-    let counts: Vec<String> = counts.map(|(n, state)| format!("{n} {state}")).collect();
+    let counts: Vec<String> = counts
+        .iter()
+        .filter(|(n, _)| *n > 0)
+        .map(|(n, state)| format!("{n} {state}"))
+        .collect();
     if counts.is_empty() {
         return "0".to_owned();
     }
@@ -330,8 +334,11 @@ fn counted_peers(peers: &[Peer]) -> String {
     let established = links().filter(|link| link.established).count();
     let pending = links().count() - established;
     let counts = [(established, "established"), (pending, "pending")];
-    let counts = counts.iter().filter(|(n, _)| *n > 0);
-    let counts: Vec<String> = counts.map(|(n, word)| format!("{n} {word}")).collect();
+    let counts: Vec<String> = counts
+        .iter()
+        .filter(|(n, _)| *n > 0)
+        .map(|(n, word)| format!("{n} {word}"))
+        .collect();
     if counts.is_empty() {
         return peers.len().to_string();
     }
@@ -486,16 +493,16 @@ fn or_none<T: Display>(items: &[T]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{assert_kept, busy, fresh};
+    use crate::testing::{assert_snapshot, busy, fresh};
 
     #[test]
     fn the_overview_of_a_fresh_router() {
-        assert_kept("status-fresh.txt", &overview(&fresh(), Paint::Plain));
+        assert_snapshot("status-fresh.txt", &overview(&fresh(), Paint::Plain));
     }
 
     #[test]
     fn the_overview_of_a_busy_router() {
-        assert_kept("status-busy.txt", &overview(&busy(), Paint::Plain));
+        assert_snapshot("status-busy.txt", &overview(&busy(), Paint::Plain));
     }
 
     #[test]
@@ -503,13 +510,13 @@ mod tests {
         let Report {
             router, ipam, dns, ..
         } = busy();
-        assert_kept("status-targets.txt", &targets(&router.targets));
+        assert_snapshot("status-targets.txt", &targets(&router.targets));
         let shown = connections(&router.connections, Paint::Plain);
-        assert_kept("status-connections.txt", &shown);
-        assert_kept("status-peers.txt", &peers(&router.peers, Paint::Plain));
-        assert_kept("status-macs.txt", &macs(&router.macs));
-        assert_kept("status-ipam.txt", &addresses(&ipam.unwrap(), Paint::Plain));
-        assert_kept("status-dns.txt", &names(&dns.unwrap()));
+        assert_snapshot("status-connections.txt", &shown);
+        assert_snapshot("status-peers.txt", &peers(&router.peers, Paint::Plain));
+        assert_snapshot("status-macs.txt", &macs(&router.macs));
+        assert_snapshot("status-ipam.txt", &addresses(&ipam.unwrap(), Paint::Plain));
+        assert_snapshot("status-dns.txt", &names(&dns.unwrap()));
     }
 
     #[test]

@@ -51,8 +51,8 @@ impl Matrix {
                 }
             }
             for (from, ping) in started {
-                let (_, printed, said) = ping.outcome()?;
-                cells.extend(read(from, &places, &printed, &said));
+                let (_, printed, stderr) = ping.outcome()?;
+                cells.extend(read(from, &places, &printed, &stderr));
             }
         }
         Ok(Self { places, cells })
@@ -66,11 +66,9 @@ impl Matrix {
 
     /// Who did not reach whom, and why; a line each.
     pub(crate) fn failures(&self) -> Vec<String> {
-        let failed = self
-            .cells
+        self.cells
             .iter()
-            .filter_map(|(pair, cell)| Some((pair, cell.as_ref().err()?)));
-        failed
+            .filter_map(|(pair, cell)| Some((pair, cell.as_ref().err()?)))
             .map(|((from, to), error)| format!("{from} to {to}: {error}"))
             .collect()
     }
@@ -91,7 +89,7 @@ fn read(
     from: Place,
     places: &[Place],
     printed: &str,
-    said: &str,
+    stderr: &str,
 ) -> Vec<((Place, Place), Result<u64, String>)> {
     let answers: Vec<Answer> = printed
         .lines()
@@ -103,7 +101,7 @@ fn read(
         let error = || {
             answer
                 .and_then(|answer| answer.error.clone())
-                .unwrap_or_else(|| said.trim().to_owned())
+                .unwrap_or_else(|| stderr.trim().to_owned())
         };
         answer.and_then(|answer| answer.best_us).ok_or_else(error)
     };

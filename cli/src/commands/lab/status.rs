@@ -55,7 +55,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<()> {
         lab: args.lab.name.to_string(),
         pid: lab.record.pid,
         hosts: (1..=lab.layout().hosts).map(|n| host(&lab, n)).collect(),
-        // Without nft nothing can have been cut.
+        // A LAN that is gone has no cuts.
         cuts: wires::cuts(&lab)
             .unwrap_or_default()
             .iter()
@@ -73,8 +73,10 @@ pub(crate) fn run(args: &StatusArgs) -> Result<()> {
 fn host(lab: &Lab, number: u16) -> Host {
     let place = Place::Host(number);
     let report = report(lab, place).ok();
-    let containers = lab.layout().containers_of(number);
-    let containers = containers.map(|container| describe_container(container, report.as_ref()));
+    let containers = lab
+        .layout()
+        .containers_of(number)
+        .map(|container| describe_container(container, report.as_ref()));
     Host {
         name: place.to_string(),
         address: place.address().map(|a| a.to_string()).unwrap_or_default(),

@@ -24,12 +24,18 @@ pub fn greet(global: &GlobalArgs) {
 /// Waits briefly for the named peers, and returns the outcome for each.
 pub(crate) async fn outcomes(client: &Client, named: &[String]) -> Called<Vec<String>> {
     let report = until(client, ANSWER_TIMEOUT, |router| {
-        let mut asked = router.target_status.iter().filter(|t| is_named(t, named));
-        asked.all(is_settled)
+        router
+            .target_status
+            .iter()
+            .filter(|t| is_named(t, named))
+            .all(is_settled)
     });
     let report = report.await?;
-    let asked = report.router.target_status.iter();
-    let asked = asked.filter(|target| is_named(target, named));
+    let asked = report
+        .router
+        .target_status
+        .iter()
+        .filter(|target| is_named(target, named));
     Ok(asked.map(outcome).collect())
 }
 
@@ -55,17 +61,18 @@ fn outcome(target: &TargetStatus) -> String {
 
 fn words(report: &Report) -> Vec<String> {
     let router = &report.router;
-    let said = |warning: &&String| {
+    let message = |warning: &&String| {
         let copy = report.copied_state.as_ref();
         *warning == OPEN || copy.is_some_and(|kept| warning.contains(kept.as_str()))
     };
-    let warnings = report.warnings.iter().filter(|warning| !said(warning));
+    let warnings = report.warnings.iter().filter(|warning| !message(warning));
     let mut words: Vec<String> = warnings.cloned().collect();
-    let connected = router
+    let connected: Vec<&str> = router
         .target_status
         .iter()
-        .filter(|target| target.connected);
-    let connected: Vec<&str> = connected.map(|target| target.target.as_str()).collect();
+        .filter(|target| target.connected)
+        .map(|target| target.target.as_str())
+        .collect();
     let us = &router.nickname;
     if !connected.is_empty() {
         words.push(format!(
@@ -85,8 +92,8 @@ fn words(report: &Report) -> Vec<String> {
 
 /// The command with which another host joins.
 fn invitation(router: &Router) -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname");
-    let host = host.map_or_else(|_| router.nickname.clone(), |name| name.trim().to_owned());
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname")
+        .map_or_else(|_| router.nickname.clone(), |name| name.trim().to_owned());
     let port = match router.port {
         weft_api::types::DEFAULT_PORT => String::new(),
         port => format!(":{port}"),
@@ -121,8 +128,11 @@ fn is_answered(router: &Router) -> bool {
         return targets.iter().all(is_settled);
     }
     // Its version comes by gossip, together with the settings that there may be warnings about.
-    let mut others = router.peers.iter().filter(|peer| peer.name != router.name);
-    others.any(|peer| peer.version.is_some())
+    router
+        .peers
+        .iter()
+        .filter(|peer| peer.name != router.name)
+        .any(|peer| peer.version.is_some())
 }
 
 fn is_settled(target: &TargetStatus) -> bool {
@@ -152,7 +162,7 @@ mod tests {
     fn each_peer_is_told_of_in_words() {
         let h1 = target("h1");
         let gone = "cannot resolve h1".to_owned();
-        for (target, said) in [
+        for (target, message) in [
             (
                 TargetStatus {
                     connected: true,
@@ -169,7 +179,7 @@ mod tests {
             ),
             (h1, "not yet: h1 has not answered; it is tried again"),
         ] {
-            assert_eq!(outcome(&target), said);
+            assert_eq!(outcome(&target), message);
         }
     }
 
@@ -202,10 +212,13 @@ mod tests {
     fn a_first_router_says_how_others_join_and_a_second_whom_it_joined() {
         let mut report = fresh();
         report.warnings = vec![OPEN.to_owned(), "the range overlaps".to_owned()];
-        let said = words(&report);
-        assert_eq!(said.len(), 2);
-        assert_eq!(said[0], "the range overlaps");
-        assert!(said[1].contains("on other hosts: weft launch "), "{said:?}");
+        let message = words(&report);
+        assert_eq!(message.len(), 2);
+        assert_eq!(message[0], "the range overlaps");
+        assert!(
+            message[1].contains("on other hosts: weft launch "),
+            "{message:?}"
+        );
         report.router.target_status = vec![TargetStatus {
             connected: true,
             ..target("h2")

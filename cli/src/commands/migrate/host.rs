@@ -98,9 +98,12 @@ async fn launch(client: &Client, command: &mut Command) -> anyhow::Result<()> {
         let ended = child.try_wait().context(NOT_STARTED)?;
         if ended.is_some() || begin.elapsed() > START_TIMEOUT {
             let _ = child.kill();
-            let mut said = String::new();
-            let _ = child.stderr.take().map(|mut e| e.read_to_string(&mut said));
-            bail!("{NOT_STARTED}: {}", said.trim());
+            let mut message = String::new();
+            let _ = child
+                .stderr
+                .take()
+                .map(|mut e| e.read_to_string(&mut message));
+            bail!("{NOT_STARTED}: {}", message.trim());
         }
         sleep(POLL).await;
     }
@@ -110,7 +113,7 @@ async fn launch(client: &Client, command: &mut Command) -> anyhow::Result<()> {
 }
 
 /// Starts the process that synchronizes the names of both networks.
-pub(super) fn keep_names(client: &Client) {
+pub(super) fn start_name_sync(client: &Client) {
     let mut command = program(client);
     command.args(["migrate", "names"]).stderr(Stdio::null());
     // If this fails, containers can still reach each other by address.
@@ -259,9 +262,12 @@ async fn bring_addresses(client: &Client, report: &Report) {
 /// The largest subnet that Weave Net had given to this host.
 fn own_subnet(report: &Report) -> Option<Cidr> {
     let ipam = report.ipam.as_ref()?;
-    let own = ipam.entries.iter().flatten();
-    let own = own.filter(|entry| entry.peer == report.router.name);
-    let subnets = own.filter_map(|entry| {
+    let own = ipam
+        .entries
+        .iter()
+        .flatten()
+        .filter(|entry| entry.peer == report.router.name);
+    own.filter_map(|entry| {
         let first: IpAddr = entry.token.parse().ok()?;
         let IpAddr::V4(addr) = first else { return None };
         let aligned = addr
@@ -269,8 +275,8 @@ fn own_subnet(report: &Report) -> Option<Cidr> {
             .trailing_zeros()
             .min(entry.size.checked_ilog2()?);
         Cidr::new(first, 32 - u8::try_from(aligned).ok()?).ok()
-    });
-    subnets.min_by_key(|subnet| subnet.prefix())
+    })
+    .min_by_key(|subnet| subnet.prefix())
 }
 
 /// Restores Weave Net's bridge with all containers, and removes weft from this host.

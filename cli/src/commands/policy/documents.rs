@@ -52,12 +52,19 @@ impl Document {
             bail!("{place}: a list has no field `{key}`: check its indentation");
         }
         let step = Step::Key("items".to_owned());
-        let lines = self.lines.parts.into_iter().find(|(part, _)| *part == step);
-        let mut lines = lines.into_iter().flat_map(|(_, items)| items.parts);
+        let mut lines = self
+            .lines
+            .parts
+            .into_iter()
+            .find(|(part, _)| *part == step)
+            .into_iter()
+            .flat_map(|(_, items)| items.parts);
         let items = self.value.get_mut("items").and_then(Value::as_array_mut);
         for value in items.map(std::mem::take).unwrap_or_default() {
-            let lines = lines.next().map(|(_, lines)| lines);
-            let lines = lines.unwrap_or(Lines::at(self.lines.first));
+            let lines = lines
+                .next()
+                .map(|(_, lines)| lines)
+                .unwrap_or(Lines::at(self.lines.first));
             let file = self.file.clone();
             Self { value, file, lines }.unpack(all)?;
         }
@@ -257,7 +264,7 @@ mod tests {
 
     #[test]
     fn what_is_no_manifest_is_said_with_its_file() {
-        for (text, said) in [
+        for (text, message) in [
             ("", "there is no policy in p.yaml"),
             ("a: 1\nb: ]", "p.yaml:2: not valid YAML"),
             ("a: 1\n1: 2", "p.yaml:2: a key is not a string"),
@@ -276,7 +283,7 @@ mod tests {
             ),
         ] {
             let error = values(text).unwrap_err().to_string();
-            assert!(error.starts_with(said), "{error}");
+            assert!(error.starts_with(message), "{error}");
         }
     }
 }

@@ -26,7 +26,7 @@ use weft_linux::resolver_address::remove_dns_address;
 use weft_linux::{Netlink, bridge_link, forward, ownership, reconcile};
 
 use crate::caller::{Caller, Done};
-use crate::commands::env::{DOCKER_SOCKET, way_back, way_to_docker};
+use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
 use crate::commands::setup::docker::still_used;
 use crate::commands::stop::wait_until_stopped;
 use crate::flag_parsers::{
@@ -96,11 +96,11 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
     let _ = own_socket::remove(client.socket());
     let lock = lock(&args.state_dir).await?;
     let proxy = socket_beside(client.socket());
-    let docker = way_to_docker(&proxy);
+    let docker = docker_socket(&proxy);
     notes.extend(end_plugin(&args.plugin_socket, args.bridge.as_str(), docker).await?);
     // The proxy outlives the router. Our own Docker calls may have used it up to this point.
     place::clear(&proxy);
-    notes.extend(way_back(client.socket()));
+    notes.extend(restore_advice(client.socket()));
     notes.extend(remove_links(args).await?);
     if foreign_state::is_foreign(&args.state_dir.join(STATE_FILE)) {
         let dir = args.state_dir.display();
@@ -171,9 +171,12 @@ async fn lock(state_dir: &Path) -> anyhow::Result<Option<File>> {
         opened => opened.with_context(|| format!("cannot open {}", path.display()))?,
     };
     let is_held = |error: &io::Error| error.kind() == ErrorKind::WouldBlock;
-    let take = || match try_lock(&lock)? {
-        true => Ok(()),
-        false => Err(ErrorKind::WouldBlock.into()),
+    let take = || {
+        if try_lock(&lock)? {
+            Ok(())
+        } else {
+            Err(ErrorKind::WouldBlock.into())
+        }
     };
     match retry_while_busy(is_held, take).await {
         Ok(()) => Ok(Some(lock)),
@@ -495,8 +498,10 @@ mod tests {
         assert!(end_router(&client, &args).await.unwrap().is_empty());
         let kept = set_aside(dir.path()).unwrap().unwrap();
         remove_state(dir.path()).unwrap();
-        let left = fs::read_dir(dir.path()).unwrap();
-        let left: Vec<_> = left.map(|entry| entry.unwrap().path()).collect();
+        let left: Vec<_> = fs::read_dir(dir.path())
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .collect();
         assert_eq!(left.len(), 1, "{left:?}");
         assert!(kept.contains(&left[0].display().to_string()), "{kept}");
     }

@@ -113,11 +113,13 @@ pub async fn attach(
 /// # Errors
 /// Such a range cannot be created.
 pub async fn make_ranges(client: &Client, addresses: &[AddressSpec]) -> Result<(), CallError> {
-    let subnets = addresses.iter().filter_map(|spec| match spec {
-        AddressSpec::Subnet(subnet) => Some(*subnet),
-        AddressSpec::Exact(_) | AddressSpec::DefaultSubnet => None,
-    });
-    let subnets: Vec<Cidr> = subnets.collect();
+    let subnets: Vec<Cidr> = addresses
+        .iter()
+        .filter_map(|spec| match spec {
+            AddressSpec::Subnet(subnet) => Some(*subnet),
+            AddressSpec::Exact(_) | AddressSpec::DefaultSubnet => None,
+        })
+        .collect();
     if subnets.is_empty() || client.network().await?.pool.is_none() {
         return Ok(());
     }
@@ -181,7 +183,7 @@ pub async fn attach_found(
         engine_labels: docker.map(|docker| docker.labels.clone()),
         operator_labels: Some(options.labels.clone()).filter(|labels| !labels.is_empty()),
         bandwidth: options.bandwidth,
-        reflect: false,
+        hairpin: false,
     };
     let selected = if options.labels.is_empty() {
         relabel::Selected::default()
@@ -346,8 +348,11 @@ mod tests {
             let router = FakeRouter::start();
             let Netns { target, .. } = &container();
             let names = || {
-                let names = router.names().into_iter().map(|(name, _)| name);
-                names.collect::<Vec<_>>()
+                router
+                    .names()
+                    .into_iter()
+                    .map(|(name, _)| name)
+                    .collect::<Vec<_>>()
             };
             let attach_as = async |name: &str| {
                 let done = attach(&router.client, target, &[], &named(Some(name))).await;
@@ -494,10 +499,10 @@ mod tests {
                 .unwrap();
             let same = specs(&["10.32.7.7/16"]);
             let refused = attach(&router.client, target, &same, &on_blue).await;
-            let said = refused.unwrap_err().to_string();
+            let message = refused.unwrap_err().to_string();
             assert!(
-                said.contains("interface ethwe on another network"),
-                "{said}"
+                message.contains("interface ethwe on another network"),
+                "{message}"
             );
             assert_eq!((router.held().len(), router.books().users.len()), (1, 0));
 

@@ -68,7 +68,7 @@ impl Allocator {
             self.renewals.by_peer.clear();
             self.lease.clear();
         }
-        if (other_ring || changed) && self.config.rules.keep(Rule::Recount) {
+        if (other_ring || changed) && self.config.rules.is_enforced(Rule::Recount) {
             self.renewals.since = self.clock.uptime(now);
         }
         self.renewals.of = Some((id, electors));
@@ -114,8 +114,11 @@ impl Allocator {
         }
         let nonce = renewal.nonce;
         let message = if self.may_acknowledge(from, ring) {
-            let tell = self.note_renewal(from, renewal, now);
-            ElectorMessage::Acked { nonce, tell }
+            let wants_addresses = self.note_renewal(from, renewal, now);
+            ElectorMessage::Acked {
+                nonce,
+                wants_addresses,
+            }
         } else {
             ElectorMessage::Refused { nonce }
         };
@@ -125,10 +128,10 @@ impl Allocator {
     fn may_acknowledge(&self, from: PeerName, ring: &Ring) -> bool {
         let rules = self.config.rules;
         let electors_stay = self.takeover.electors_stay(&ring.electorate().electors());
-        if !electors_stay && rules.keep(Rule::Outcome) {
+        if !electors_stay && rules.is_enforced(Rule::Outcome) {
             return false;
         }
-        if !rules.keep(Rule::Refusal) {
+        if !rules.is_enforced(Rule::Refusal) {
             return true;
         }
         let owned = ring.owned_by(from);
@@ -138,12 +141,11 @@ impl Allocator {
 
     /// The decisions that we voted for or oppose, and whose outcome we do not know.
     pub(crate) fn decisions_under_way(&self) -> impl Iterator<Item = &Decision> {
-        let opposed = self
-            .renewals
+        self.renewals
             .opposed
             .iter()
-            .map(|opposed| &opposed.decision);
-        opposed.chain(self.takeover.accepted())
+            .map(|opposed| &opposed.decision)
+            .chain(self.takeover.accepted())
     }
 
     /// Records a renewal; returns whether the peer should report the addresses it has in use.
@@ -191,10 +193,12 @@ impl Allocator {
 
     /// The addresses that peers had in use when they last told us.
     pub(crate) fn used_by(&self, peers: &BTreeSet<PeerName>) -> BTreeSet<Addr> {
-        let records = peers
+        peers
             .iter()
-            .filter_map(|peer| self.renewals.by_peer.get(peer));
-        records.flat_map(|record| &record.used).copied().collect()
+            .filter_map(|peer| self.renewals.by_peer.get(peer))
+            .flat_map(|record| &record.used)
+            .copied()
+            .collect()
     }
 
     /// A peer that can become an elector: it owns something, is within reach, and has renewed its lease all
@@ -204,20 +208,25 @@ impl Allocator {
         let owners = ring.owners();
         let uptime = self.clock.uptime(now);
         let probation = self.config.times.probation;
-        let candidates = self.renewals.by_peer.iter().filter(|(peer, record)| {
-            let lasting = uptime.saturating_sub(record.first) >= probation
-                && uptime.saturating_sub(record.last) < probation;
-            let able = self.is_live(**peer) && owners.contains_key(*peer);
-            record.willing && lasting && able && !electors.contains(*peer)
-        });
-        candidates.map(|(peer, _)| *peer).next()
+        self.renewals
+            .by_peer
+            .iter()
+            .filter(|(peer, record)| {
+                let lasting = uptime.saturating_sub(record.first) >= probation
+                    && uptime.saturating_sub(record.last) < probation;
+                let able = self.is_live(**peer) && owners.contains_key(*peer);
+                record.willing && lasting && able && !electors.contains(*peer)
+            })
+            .map(|(peer, _)| *peer)
+            .next()
     }
 
     /// When the next peer out of reach will have been silent for long enough to be taken over.
     pub(crate) fn next_silence(&self, ring: &Ring, now: Instant) -> Option<Instant> {
         let missing = self.missing(ring).into_iter();
-        let left = missing.map(|peer| self.until_takeover(peer, now));
-        left.filter(|left| !left.is_zero())
+        missing
+            .map(|peer| self.until_takeover(peer, now))
+            .filter(|left| !left.is_zero())
             .min()
             .map(|left| now + left)
     }

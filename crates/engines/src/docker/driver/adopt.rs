@@ -7,7 +7,7 @@ use weft_wire::NetworkKey;
 
 use super::ipam::Holder;
 use super::link::Ends;
-use super::{HOLDER_PREFIX, PluginError, driver};
+use super::{HOLDER_PREFIX, PluginError, network};
 use crate::attach::{HOST_PREFIX, register_binding};
 use crate::docker_client::RunningEndpoint;
 
@@ -28,14 +28,14 @@ pub(crate) async fn adopt_endpoint(
     for cidr in &endpoint.addresses {
         let holder = Holder::new(router, HOLDER_PREFIX)?;
         router.claim(&holder.id, *cidr).await?;
-        holder.keep();
+        holder.commit();
     }
     links.rename(&before, &host).await?;
     let addresses: Vec<String> = endpoint.addresses.iter().map(Cidr::to_string).collect();
     let note = format!("{} {}", endpoint.sandbox, addresses.join(" "));
     links.set_note(&host, &note).await?;
     let (id, mac) = (&endpoint.id, endpoint.mac);
-    let binding = driver::binding(id, NetworkKey::Default, mac, &host, &endpoint.addresses)?;
+    let binding = network::binding(id, NetworkKey::Default, mac, &host, &endpoint.addresses)?;
     // Others learn where it is from what it sends, if not from this.
     let _ = register_binding(router, &binding).await;
     Ok(true)

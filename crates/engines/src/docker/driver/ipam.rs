@@ -34,9 +34,11 @@ impl Plugin {
             "" => self.choose_subnet(space, asked.v6).await?,
             text => text.parse().map_err(anyhow::Error::from)?,
         };
-        let range = Some(asked.sub_pool.as_str()).filter(|text| !text.is_empty());
-        let range = range.map(str::parse).transpose();
-        let range = range.map_err(anyhow::Error::from)?;
+        let range = Some(asked.sub_pool.as_str())
+            .filter(|text| !text.is_empty())
+            .map(str::parse)
+            .transpose()
+            .map_err(anyhow::Error::from)?;
         let pool = Pool::new(space, subnet, range, getrandom::u32()?)?;
         let pool_id = pool.to_string();
         self.begin_making(&pool_id);
@@ -86,7 +88,7 @@ impl Plugin {
             return Ok(());
         }
         // It is left over if this fails.
-        self.kept_addresses.look_again();
+        self.reserved_addresses.request_scan();
         let router = self.router().await?;
         let holders = router.holders(addr).await?;
         for holder in holders.iter().filter(|id| is_ours(id)) {
@@ -102,25 +104,25 @@ impl Plugin {
     async fn allocate(&self, pool: &Pool) -> Result<IpAddr, PluginError> {
         let router = self.router().await?;
         let holder = Holder::new(router, prefix(pool, false))?;
-        self.kept_addresses.begin(&holder.id);
+        self.reserved_addresses.begin(&holder.id);
         let limit = self.time_limit.saturating_sub(SPARE);
         let allocated = async {
             router.add_pool(pool.subnet).await?;
-            if let Some(addr) = self.take_back(pool, None).await? {
+            if let Some(addr) = self.reclaim(pool, None).await? {
                 return Ok(addr);
             }
             let cidr = router.allocate(&holder.id, Some(pool.range)).await?;
             Ok::<_, PluginError>(cidr.addr())
         };
         let no_address = |_| {
-            self.kept_addresses.look_again();
+            self.reserved_addresses.request_scan();
             PluginError::NoAddress {
                 range: pool.range.to_string(),
                 limit,
             }
         };
         let addr = timeout(limit, allocated).await.map_err(no_address)??;
-        holder.keep();
+        holder.commit();
         Ok(addr)
     }
 
@@ -131,12 +133,12 @@ impl Plugin {
         let holder = Holder::new(router, prefix(pool, shared))?;
         let cidr = Cidr::new(addr, pool.subnet.prefix()).map_err(anyhow::Error::from)?;
         router.add_pool(pool.subnet).await?;
-        if !shared && self.take_back(pool, Some(addr)).await?.is_some() {
+        if !shared && self.reclaim(pool, Some(addr)).await?.is_some() {
             return Ok(());
         }
-        self.kept_addresses.begin(&holder.id);
+        self.reserved_addresses.begin(&holder.id);
         match router.claim(&holder.id, cidr).await {
-            Ok(_) => holder.keep(),
+            Ok(_) => holder.commit(),
             Err(CallError::Refused {
                 status: 409,
                 refusal,
@@ -175,11 +177,13 @@ impl Plugin {
     async fn default_subnet(&self, v6: bool) -> Result<Cidr, PluginError> {
         let network = self.router().await?.network().await?;
         let mut subnets = network.default_subnets();
-        let subnet = subnets.find(|subnet| subnet.addr().is_ipv6() == v6);
-        subnet.ok_or(match v6 {
-            true => PluginError::NoPool6,
-            false => PluginError::NoPool,
-        })
+        subnets
+            .find(|subnet| subnet.addr().is_ipv6() == v6)
+            .ok_or(if v6 {
+                PluginError::NoPool6
+            } else {
+                PluginError::NoPool
+            })
     }
 
     fn begin_making(&self, pool_id: &str) {
@@ -191,12 +195,11 @@ impl Plugin {
 
     /// Whether a network with such a pool is just being made.
     fn is_being_made(&self, which: impl Fn(&Pool) -> bool) -> bool {
-        let fresh = self.fresh.lock();
-        fresh.is_ok_and(|fresh| {
-            let mut fresh = fresh
+        self.fresh.lock().is_ok_and(|fresh| {
+            fresh
                 .iter()
-                .filter(|(_, since)| since.elapsed() < CREATE_TIMEOUT);
-            fresh.any(|(id, _)| id.parse().is_ok_and(|pool| which(&pool)))
+                .filter(|(_, since)| since.elapsed() < CREATE_TIMEOUT)
+                .any(|(id, _)| id.parse().is_ok_and(|pool| which(&pool)))
         })
     }
 
@@ -247,7 +250,7 @@ impl<'a> Holder<'a> {
         })
     }
 
-    pub(super) fn keep(mut self) {
+    pub(super) fn commit(mut self) {
         self.kept = true;
     }
 }
@@ -268,8 +271,7 @@ fn chosen(text: &str) -> Result<Option<IpAddr>, PluginError> {
     if addr.is_empty() {
         return Ok(None);
     }
-    let parsed = addr.parse();
-    parsed
+    addr.parse()
         .map(Some)
         .map_err(|_| PluginError::Address(text.to_owned()))
 }
