@@ -102,7 +102,7 @@ pub fn accept(bridge: &str, is_exposed: bool) -> Result<Forwarding, ForwardError
         if filter.is_in_use() && !passes.is_empty() {
             match filter.forward_rules() {
                 Ok(rules) => found = both(found, filter.accept(bridge, &passes, &rules)),
-                // Somebody has put rules there that only `nft` can read.
+                // Somebody has put rules there that iptables cannot read.
                 Err(_) if filter.kind == Kind::Nft && nft::is_there() => continue,
                 Err(error) => found = both(found, Err(error)),
             }

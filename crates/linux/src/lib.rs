@@ -1,8 +1,8 @@
 //! weft's interface to Linux: the bridge, its TAP port, container interfaces, network namespaces, the UDP socket that
 //! carries frames, and the firewall.
 //!
-//! It talks to the kernel through netlink ([`Netlink`], asynchronous), files and system calls; only the firewall needs
-//! a tool (`nft`). This crate knows nothing of peers, sessions or rings: higher layers make the decisions. Each error
+//! It talks to the kernel through netlink ([`Netlink`], asynchronous), files and system calls; only filters written
+//! with iptables need a tool. This crate knows nothing of peers, sessions or rings: higher layers make the decisions. Each error
 //! says what was refused and how to fix it.
 //!
 //! * [`reconcile`]: keeps the kernel as the peer desires, by means of the modules below.
@@ -14,6 +14,7 @@
 //! * [`resolver_address`]: where containers send DNS queries.
 //! * [`netns`]: doing things in another network namespace.
 //! * [`bridge_link`]: another bridge of the host on the same Ethernet.
+//! * [`nftables`]: writes and reads weft's tables.
 //! * [`forward`]: lets frames through the host's packet filter.
 //! * [`overlap`]: host routes that conflict with weft's addresses.
 //! * [`ownership`]: which links are weft's.

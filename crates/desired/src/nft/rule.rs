@@ -91,8 +91,8 @@ pub enum Field {
     IcmpType,
     /// `icmpv6 type`
     Icmpv6Type,
-    /// `@th,64,128`: the target of a neighbour advertisement. Before 1.0.9 `nft` takes it for a number, and cannot
-    /// load a rule that looks it up in a named set.
+    /// `@th,64,128`: the target of a neighbour advertisement. `nft` takes it for a number, and cannot load a
+    /// saved rule that looks it up in a named set.
     NdTarget,
     /// `ct state`
     CtState,

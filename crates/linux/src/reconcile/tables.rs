@@ -115,6 +115,7 @@ struct Interlock {
     table: Arc<Table>,
     writer: TableWriter,
     has_warned: bool,
+    is_unsupported: bool,
 }
 
 impl Interlock {
@@ -123,11 +124,17 @@ impl Interlock {
             table: Arc::new(interlock::table()),
             writer: TableWriter::new(interlock::TABLE),
             has_warned: false,
+            is_unsupported: false,
         }
     }
 
     fn set(&mut self, is_engaged: bool) {
+        // A kernel that has refused it once will again, and each refusal takes it some milliseconds.
+        if self.is_unsupported {
+            return;
+        }
         if let Err(error) = self.writer.sync(is_engaged.then_some(&self.table)) {
+            self.is_unsupported = error.is_unsupported();
             if !std::mem::replace(&mut self.has_warned, true) {
                 warn!(
                     %error,

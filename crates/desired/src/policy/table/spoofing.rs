@@ -4,7 +4,7 @@
 //! target of a neighbour advertisement is registered, but not for this container. Other addresses pass, such as floating
 //! ones and those behind a container that routes. A container may also send on what another one gave it to route.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::nft::Field::{
     self, ArpSaddrEther, ArpSaddrIp, Daddr, EtherDaddr, EtherSaddr, EtherType, Icmpv6Type, Iifname,
     NdTarget, Oifname, Priority, Saddr, VlanTag,
 };
-use crate::nft::{Chain, Ip, Map, Rule, Set, Source, Table, Type};
+use crate::nft::{Chain, Ip, Map, Rule, Set, Source, Table, Type, Verdict};
 
 /// The chain for each frame from a container.
 pub(super) const CHECK_SOURCE: &str = "check_source";
@@ -35,6 +35,13 @@ const OWN_MAC: &str = "own_mac";
 const CONTAINER: &str = "container";
 /// The packets that a container was given to route, by its number.
 const ROUTED: &str = "routed";
+
+/// The chain for each neighbour advertisement.
+const CHECK_TARGET: &str = "check_target";
+/// By port, the chain that passes the advertisements of a container's own addresses.
+const OWN_TARGETS: &str = "own_targets";
+/// The chain that drops those of any registered address.
+const REGISTERED_TARGETS: &str = "registered_targets";
 
 const VLAN_TYPES: [u16; 2] = [0x8100, 0x88a8];
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
@@ -103,7 +110,7 @@ fn check_source() -> Chain {
         )
         .rule(foreign(Rule::new(), Ip::V4, ArpSaddrIp).goto("spoofed_arp"))
         .rule(foreign_mac(ArpSaddrEther).goto("spoofed"))
-        .rule(foreign(advertisement, Ip::V6, NdTarget).goto("spoofed"))
+        .rule(advertisement.jump(CHECK_TARGET))
         .per_ip(|ip| foreign(Rule::new(), ip, Saddr(ip)).goto("check_routed"))
         .chain()
 }
@@ -157,7 +164,51 @@ pub(super) fn add_sets(table: &mut Table, rules: &PolicyRules, hasher: &RandomSt
             .chain(&host.known_addresses)
             .chain(addresses.values().flatten())
             .filter(is_of_version);
-        let registered = Set::new([Type::Addr(ip)]).with_keys(registered.copied());
+        let registered: BTreeSet<IpAddr> = registered.copied().collect();
+        if ip == Ip::V6 {
+            add_targets(table, rules, &addresses, &registered);
+        }
+        let registered = Set::new([Type::Addr(ip)]).with_keys(registered);
         table.add_set(versioned(REGISTERED, ip), registered);
     }
+}
+
+/// Adds the chains that check the target of a neighbour advertisement, given the addresses of each local container.
+///
+/// They repeat what the sets hold, because `nft` cannot load a saved rule that looks [`NdTarget`] up in a named set.
+fn add_targets(
+    table: &mut Table,
+    rules: &PolicyRules,
+    addresses: &BTreeMap<&str, Vec<IpAddr>>,
+    registered: &BTreeSet<IpAddr>,
+) {
+    let otherwise = Rule::new().goto(REGISTERED_TARGETS);
+    let mut ports = Set::map([Type::Ifname], Type::Verdict);
+    for interface in &rules.host.interfaces {
+        let own = addresses
+            .get(interface.container.as_str())
+            .into_iter()
+            .flatten();
+        let own = own.filter(|addr| addr.is_ipv6());
+        let mut chain = Chain::new(own.map(|addr| Rule::new().eq(NdTarget, *addr).ret()));
+        if !chain.rules.is_empty() {
+            chain.rules.push(otherwise.clone());
+            let name = format!("{OWN_TARGETS}/{}", interface.port);
+            ports.insert_data(
+                [(&interface.port).into()],
+                Verdict::Goto(name.as_str().into()),
+            );
+            table.add_chain(name, chain);
+        }
+    }
+    table.add_set(OWN_TARGETS, ports);
+    let by_port = Rule::new().vmap(Iifname, Map::named(OWN_TARGETS));
+    table.add_chain(CHECK_TARGET, Chain::new([by_port, otherwise]));
+    let spoofed = Rule::new()
+        .one_of(NdTarget, registered.iter().copied())
+        .goto("spoofed");
+    table.add_chain(
+        REGISTERED_TARGETS,
+        Chain::new((!registered.is_empty()).then_some(spoofed)),
+    );
 }

@@ -114,12 +114,13 @@ fn a_change_costs_the_same_however_many_policies_and_containers_there_are() {
             cost(&before, &table)
         };
 
-        // Every policy allows it: two addresses, as registered ones and in the set of one selector.
+        // Every policy allows it: two addresses, as registered ones and in the set of one selector. The rule that lists
+        // the IPv6 addresses for neighbour advertisements is written again.
         containers.push(container(1000, Some("app=monitor"), false));
-        assert_eq!(step(&policies, &containers), (0, 4));
-        // The same for a local one, and its MAC, own addresses, number and port.
+        assert_eq!(step(&policies, &containers), (2, 4));
+        // The same for a local one, and its MAC, own addresses, number and port, and a chain for its advertisements.
         containers.push(container(1001, Some("app=a1"), true));
-        assert_eq!(step(&policies, &containers), (0, 15));
+        assert_eq!(step(&policies, &containers), (5, 16));
         // One chain is flushed, and gets a rule for each peer and IP version.
         policies[1] = allowing(1, 81);
         assert_eq!(step(&policies, &containers), (5, 0));
