@@ -133,9 +133,10 @@ impl Output {
     /// # Errors
     /// The write fails. A closed pipe is an error too, since there is no reader for the next line.
     pub(crate) fn line(&mut self, value: &(impl Serialize + Display)) -> io::Result<()> {
-        let line = match self.json {
-            true => serde_json::to_string(value)?,
-            false => value.to_string(),
+        let line = if self.json {
+            serde_json::to_string(value)?
+        } else {
+            value.to_string()
         };
         writeln!(self.results, "{}", printable(&line))?;
         self.results.flush()
@@ -205,25 +206,30 @@ pub(crate) fn table_with_trouble<T>(
     trouble: impl Fn(&T) -> &Vec<String>,
 ) -> String {
     let lines = table(&all.iter().map(row).collect::<Vec<_>>());
-    let lines = lines.lines().zip(all).map(|(line, one)| {
-        let trouble = trouble(one).iter().map(|why| format!("  {why}\n"));
-        format!("{line}\n{}", trouble.collect::<String>())
-    });
-    lines.collect()
+    lines
+        .lines()
+        .zip(all)
+        .map(|(line, one)| {
+            let trouble = trouble(one).iter().map(|why| format!("  {why}\n"));
+            format!("{line}\n{}", trouble.collect::<String>())
+        })
+        .collect()
 }
 
 /// Formats rows, with each column as wide as its content.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column));
-        cells
+        rows.iter()
+            .filter_map(|row| row.get(column))
             .map(|cell| cell.chars().count())
             .max()
             .unwrap_or_default()
     };
     let line = |row: &Vec<String>| {
-        let cells = row.iter().enumerate();
-        let cells = cells.map(|(column, cell)| format!("{cell:0$}", width(column)));
+        let cells = row
+            .iter()
+            .enumerate()
+            .map(|(column, cell)| format!("{cell:0$}", width(column)));
         format!("{}\n", joined(cells, "  ").trim_end())
     };
     rows.iter().map(line).collect()
@@ -258,7 +264,7 @@ pub(crate) mod testing {
 
     impl Output {
         /// An output without colours, and what is written to it: results, remarks.
-        pub(crate) fn kept(json: bool) -> (Self, Written, Written) {
+        pub(crate) fn captured(json: bool) -> (Self, Written, Written) {
             let (results, remarks) = (Written::default(), Written::default());
             let output = Self {
                 json,
@@ -291,7 +297,7 @@ mod tests {
 
     #[test]
     fn a_reader_that_went_away_is_no_error_but_a_full_disk_is() {
-        let (mut output, _, _) = Output::kept(false);
+        let (mut output, _, _) = Output::captured(false);
         output.results = Box::new(Broken(ErrorKind::BrokenPipe));
         assert!(output.text("x").is_ok());
         output.results = Box::new(Broken(ErrorKind::StorageFull));
@@ -308,7 +314,7 @@ mod tests {
     fn foreign_text_cannot_drive_the_terminal() {
         let label = "a\x1b[2J\r\u{9b}b";
         let escaped = r"a\u001b[2J\u000d\u009bb";
-        let (mut output, results, remarks) = Output::kept(false);
+        let (mut output, results, remarks) = Output::captured(false);
         output.paint = Paint::Colour;
         output.show(label, |text, paint| paint.bad(text)).unwrap();
         assert_eq!(results.text(), Paint::Colour.bad(escaped));
@@ -316,7 +322,7 @@ mod tests {
         output.error(label, Some(label));
         assert_eq!(remarks.text().matches(escaped).count(), 3);
 
-        let (mut output, results, _) = Output::kept(true);
+        let (mut output, results, _) = Output::captured(true);
         output.json(label).unwrap();
         assert!(!results.text().trim_end().contains(char::is_control));
         assert_eq!(

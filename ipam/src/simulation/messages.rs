@@ -50,17 +50,19 @@ fn drain(allocator: &mut Allocator) -> Vec<Event> {
 }
 
 fn sent(events: &[Event]) -> Vec<(PeerName, Message)> {
-    let sent = events.iter().filter_map(|event| match event {
-        Event::Send { to, bytes } => Some((*to, Message::parse(bytes, pool()).unwrap())),
-        Event::Persist(_)
-        | Event::Answer { .. }
-        | Event::Announce { .. }
-        | Event::Joined(_)
-        | Event::Forget(_)
-        | Event::Synced { .. }
-        | Event::Conflict { .. } => None,
-    });
-    sent.collect()
+    events
+        .iter()
+        .filter_map(|event| match event {
+            Event::Send { to, bytes } => Some((*to, Message::parse(bytes, pool()).unwrap())),
+            Event::Persist(_)
+            | Event::Answer { .. }
+            | Event::Announce { .. }
+            | Event::Joined(_)
+            | Event::Forget(_)
+            | Event::Synced { .. }
+            | Event::Conflict { .. } => None,
+        })
+        .collect()
 }
 
 fn deliver(allocator: &mut Allocator, from: usize, message: &Message) -> Vec<Event> {
@@ -78,23 +80,25 @@ fn deliver_at(
     drain(allocator)
 }
 
-fn tell_ring(allocator: &mut Allocator, from: usize, ring: &Ring) -> Vec<Event> {
+fn deliver_ring(allocator: &mut Allocator, from: usize, ring: &Ring) -> Vec<Event> {
     let ring = Some(ring.clone());
     deliver(allocator, from, &Message::Ring { nonce: 0, ring })
 }
 
 fn opened(events: &[Event]) -> Vec<PeerName> {
-    let synced = events.iter().filter_map(|event| match event {
-        Event::Synced { peer } => Some(*peer),
-        Event::Persist(_)
-        | Event::Answer { .. }
-        | Event::Announce { .. }
-        | Event::Joined(_)
-        | Event::Forget(_)
-        | Event::Send { .. }
-        | Event::Conflict { .. } => None,
-    });
-    synced.collect()
+    events
+        .iter()
+        .filter_map(|event| match event {
+            Event::Synced { peer } => Some(*peer),
+            Event::Persist(_)
+            | Event::Answer { .. }
+            | Event::Announce { .. }
+            | Event::Joined(_)
+            | Event::Forget(_)
+            | Event::Send { .. }
+            | Event::Conflict { .. } => None,
+        })
+        .collect()
 }
 
 fn outcome(events: &[Event]) -> Option<Result<Answer, RequestError>> {
@@ -121,8 +125,9 @@ fn hold(allocator: &mut Allocator, container: &str, addr: Addr) {
 /// The nonce of the last question to a peer.
 fn asked(events: &[Event], peer: usize) -> Option<u32> {
     let sent = sent(events);
-    let to_peer = sent.iter().rev().filter(|(to, _)| *to == name(peer));
-    to_peer
+    sent.iter()
+        .rev()
+        .filter(|(to, _)| *to == name(peer))
         .filter_map(|(_, message)| {
             let Message::Sync { nonce, .. } = message else {
                 return None;
@@ -372,7 +377,7 @@ fn an_owner_grants_no_address_to_one_peer_that_another_claims() {
     let claimed = addr("10.0.0.7");
     let mut ring = allocator.ring.clone().unwrap();
     ring.claim(claimed, name(2)).unwrap();
-    tell_ring(&mut allocator, 2, &ring);
+    deliver_ring(&mut allocator, 2, &ring);
     let ring = ring.id();
     let claim = Message::Claim {
         ring,
@@ -399,7 +404,7 @@ fn of_two_claimants_the_smaller_name_is_granted_the_address() {
     let mut ring = allocator.ring.clone().unwrap();
     ring.claim(claimed, name(2)).unwrap();
     ring.claim(claimed, name(1)).unwrap();
-    tell_ring(&mut allocator, 2, &ring);
+    deliver_ring(&mut allocator, 2, &ring);
     let ring = ring.id();
     let addrs = vec![claimed];
     let claim = Message::Claim { ring, addrs };
@@ -421,7 +426,7 @@ fn an_address_of_ours_that_a_peer_within_reach_claims_is_not_given_out() {
         let claimed = Addr::from_bits(pool().first().to_bits() + host);
         ring.claim(claimed, name(2)).unwrap();
     }
-    tell_ring(&mut allocator, 2, &ring);
+    deliver_ring(&mut allocator, 2, &ring);
     let wanted = ContainerId::new("c");
     allocator.allocate(RequestId(2), wanted.clone(), None, start());
     let free = Ok(Answer::Address {
@@ -502,7 +507,7 @@ fn of_two_claimants_within_reach_the_larger_name_loses_the_address() {
         allocator.set_reachable(BTreeSet::from([name(other)]), start());
         let mut ring = self::allocator().ring.unwrap();
         ring.claim(addr(FAR), name(other)).unwrap();
-        tell_ring(&mut allocator, other, &ring);
+        deliver_ring(&mut allocator, other, &ring);
         allocator.handle_timeout(after(3000));
         allocator.handle_timeout(after(3001));
         let conflicts = allocator.status().conflicts;
@@ -519,7 +524,7 @@ fn a_claim_of_somebody_not_yet_known_to_be_within_reach_keeps_a_new_barrier_shut
     let mut allocator = allocator();
     let mut ring = allocator.ring.clone().unwrap();
     ring.claim(addr("10.0.0.7"), name(9)).unwrap();
-    tell_ring(&mut allocator, 1, &ring);
+    deliver_ring(&mut allocator, 1, &ring);
     allocator.handle_connected(name(1), start());
     let nonce = asked(&drain(&mut allocator), 1).unwrap();
     let events = deliver(&mut allocator, 1, &Message::Same { nonce });

@@ -35,7 +35,7 @@ impl Router {
 
     /// The neighbour a relayed connection goes over, if it is one and there is a route now.
     pub(super) fn relayed_via(&self, conn: ConnId) -> Option<(PeerName, Nickname)> {
-        let way = self.way_to(self.conns.relays.peer(conn)?)?;
+        let way = self.connection_to(self.conns.relays.peer(conn)?)?;
         self.conns.links.get(&way)?.peer()
     }
 
@@ -110,11 +110,13 @@ impl Router {
         let via = self.conns.links.get(&from)?.name()?;
         let unfinished = |by: Option<PeerName>| {
             let links = self.conns.links.values().filter(|link| link.up().is_none());
-            let origins = links.filter_map(|link| match link.origin {
-                Origin::Relayed { via } => Some(via),
-                Origin::Inbound | Origin::Target(_) | Origin::Discovered(_) => None,
-            });
-            origins.filter(|via| by.is_none_or(|by| by == *via)).count()
+            links
+                .filter_map(|link| match link.origin {
+                    Origin::Relayed { via } => Some(via),
+                    Origin::Inbound | Origin::Target(_) | Origin::Discovered(_) => None,
+                })
+                .filter(|via| by.is_none_or(|by| by == *via))
+                .count()
         };
         let full = unfinished(None) >= MAX_UNFINISHED || unfinished(Some(via)) >= MAX_EACH;
         if self.stopping || full || relay.peer == self.config.name {
@@ -170,7 +172,7 @@ impl Router {
 
     /// A piece without a route is lost, and the connection times out.
     pub(super) fn send_part(&mut self, relay: Relay, part: Part, now: Instant) {
-        if let Some(way) = self.way_to(relay.peer) {
+        if let Some(way) = self.connection_to(relay.peer) {
             let message = Control::Relayed(Relayed {
                 source: self.config.name,
                 destination: relay.peer,
@@ -193,8 +195,11 @@ impl Router {
             return;
         }
         let remote = up.liveness.remote();
-        let others = self.discovery.seen_at(peer).into_iter();
-        let others = others.filter(|to| *to != remote);
+        let others = self
+            .discovery
+            .seen_at(peer)
+            .into_iter()
+            .filter(|to| *to != remote);
         let punches = others.map(|to| Event::PunchHole {
             conn,
             to,

@@ -103,7 +103,7 @@ pub async fn watch(
     let mut frames = Frames::open(Detail::WhoTalks, &report).await?;
     let mut flows = Flows::default();
     let mut reasons = JoinSet::new();
-    let mut looks = interval(LOOK_INTERVAL);
+    let mut looks = interval(POLL_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut refresh = interval(NAMES_INTERVAL);
     refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -112,8 +112,9 @@ pub async fn watch(
         let mut seen: Vec<FlowRecord> = Vec::new();
         tokio::select! {
             Some(frame) = frames.next() => {
-                let found = flows.handle(&frame.bytes, Instant::now());
-                let found = found.filter(|(flow, _)| is_wanted(flow, &who, args.port));
+                let found = flows
+                    .handle(&frame.bytes, Instant::now())
+                    .filter(|(flow, _)| is_wanted(flow, &who, args.port));
                 seen.extend(found.map(|(flow, verdict)| names.seen(&flow, verdict)));
             }
             Some(explained) = reasons.join_next() => seen.extend(explained),
@@ -196,8 +197,10 @@ impl Names {
     }
 
     fn of(&self, addr: IpAddr) -> String {
-        let name = self.0.get(&addr).cloned();
-        name.unwrap_or_else(|| addr.to_string())
+        self.0
+            .get(&addr)
+            .cloned()
+            .unwrap_or_else(|| addr.to_string())
     }
 
     fn seen(&self, flow: &Flow, verdict: Verdict) -> FlowRecord {
@@ -224,7 +227,7 @@ const ANSWERED: &str = "answered";
 /// The display name of the resolver's address.
 const RESOLVER: &str = "resolver";
 /// How often to check for unanswered flows.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often names and ports are read again.
 const NAMES_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent diagnoses.

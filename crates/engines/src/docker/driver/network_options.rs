@@ -65,8 +65,11 @@ impl NetworkOptions {
 
     /// As they come in a call: one level down.
     pub(super) fn of_call(options: &Options) -> Result<Self, PluginError> {
-        let generic = options.get("com.docker.network.generic");
-        let generic = generic.and_then(Value::as_object).into_iter().flatten();
+        let generic = options
+            .get("com.docker.network.generic")
+            .and_then(Value::as_object)
+            .into_iter()
+            .flatten();
         Self::read(generic.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?))))
     }
 
@@ -129,8 +132,8 @@ mod tests {
         let off = read(&[("weft.multicast", "false")]).unwrap();
         assert!(!off.multicast);
         for wrong in [("weft.multicast", "no"), ("weft.netwrok", "blue")] {
-            let said = read(&[wrong]).unwrap_err().to_string();
-            assert!(said.contains(wrong.0), "{said}");
+            let message = read(&[wrong]).unwrap_err().to_string();
+            assert!(message.contains(wrong.0), "{message}");
         }
         let invalid = read(&[("weft.network", "a b")]).unwrap();
         assert!(invalid.key(None, &default_network()).is_err());

@@ -27,8 +27,11 @@ impl Proxy {
         request: Request<Incoming>,
     ) -> Result<Response<Body>, ProxyError> {
         let (parts, body) = request.into_parts();
-        let body = Limited::new(body, MAX_BODY).collect().await;
-        let body = body.map_err(|_| ProxyError::TooLong)?.to_bytes();
+        let body = Limited::new(body, MAX_BODY)
+            .collect()
+            .await
+            .map_err(|_| ProxyError::TooLong)?
+            .to_bytes();
         let Some(mut container) = Container::parse(&body) else {
             return self.pass(with_body(&parts, body.to_vec())).await;
         };
@@ -103,8 +106,8 @@ impl Proxy {
             }
         }
         if let (Some(names), Some(domain)) = (&options.host_names, &network.domain) {
-            let parts = query.unwrap_or_default().split('&');
-            let name = { parts }.find_map(|part| part.strip_prefix("name="));
+            let mut parts = query.unwrap_or_default().split('&');
+            let name = parts.find_map(|part| part.strip_prefix("name="));
             let domain = domain.trim_end_matches('.');
             let made = names.of(name.unwrap_or_default(), container.find("Labels"), domain);
             container.set_host_name(made.as_deref(), domain);
@@ -123,8 +126,9 @@ impl Proxy {
         // Without a router it has Docker's alone.
         let report = self.router.status().await;
         let show = |found: &mut Value| {
-            let id = found["Id"].as_str();
-            let id = id.and_then(|id| ContainerId::new(id).ok());
+            let id = found["Id"]
+                .as_str()
+                .and_then(|id| ContainerId::new(id).ok());
             if let (Some(id), Ok(report)) = (id, report) {
                 if let Some(held) = report.holders().find(|holder| holder.container == id) {
                     let mut macs = report.router.macs.iter();
@@ -152,9 +156,9 @@ impl Proxy {
         answer: Response<Body>,
     ) -> Result<Response<Body>, ProxyError> {
         let (head, body) = answer.into_parts();
-        let said = body.collect().await.map_err(ProxyError::Broken)?.to_bytes();
-        if !is_unknown_runtime(&said) {
-            return Ok(Response::from_parts(head, full(said)));
+        let response = body.collect().await.map_err(ProxyError::Broken)?.to_bytes();
+        if !is_unknown_runtime(&response) {
+            return Ok(Response::from_parts(head, full(response)));
         }
         self.create_marked(parts, container, NO_RUNTIME).await
     }
@@ -187,9 +191,9 @@ async fn changed(
     change: impl FnOnce(&mut Value),
 ) -> Result<Response<Body>, ProxyError> {
     let (mut head, body) = answer.into_parts();
-    let said = body.collect().await.map_err(ProxyError::Broken)?.to_bytes();
-    let said: Map<_, _> = serde_json::from_slice(&said).map_err(ProxyError::Answer)?;
-    let mut content = Value::Object(said);
+    let response = body.collect().await.map_err(ProxyError::Broken)?.to_bytes();
+    let response: Map<_, _> = serde_json::from_slice(&response).map_err(ProxyError::Answer)?;
+    let mut content = Value::Object(response);
     change(&mut content);
     let text = content.to_string();
     head.headers.remove(TRANSFER_ENCODING);
@@ -212,9 +216,9 @@ fn with_body(parts: &Parts, body: Vec<u8>) -> Request<Body> {
 }
 
 /// Docker says this in one of two ways, before and since version 23.
-fn is_unknown_runtime(said: &[u8]) -> bool {
-    let said = String::from_utf8_lossy(said);
-    said.contains("nknown runtime") || said.contains("unknown or invalid runtime")
+fn is_unknown_runtime(response: &[u8]) -> bool {
+    let response = String::from_utf8_lossy(response);
+    response.contains("nknown runtime") || response.contains("unknown or invalid runtime")
 }
 
 fn as_segment(name: &str) -> Option<&str> {
@@ -284,8 +288,11 @@ impl Container {
 
     /// Sets a variable that the caller did not set.
     fn add_variable(&mut self, name: &str, value: &str) {
-        let env = self.find("Env").and_then(Value::as_array);
-        let mut env = env.cloned().unwrap_or_default();
+        let mut env = self
+            .find("Env")
+            .and_then(Value::as_array)
+            .cloned()
+            .unwrap_or_default();
         let sets = |entry: &Value| {
             let entry = entry.as_str().unwrap_or_default();
             entry.split('=').next() == Some(name)
@@ -376,8 +383,10 @@ impl Container {
 
 /// The key as it is written there, if it is; the last one counts, as for Go.
 fn written(map: &Map<String, Value>, key: &str) -> String {
-    let found = map.keys().rfind(|k| k.eq_ignore_ascii_case(key));
-    found.map_or(key, String::as_str).to_owned()
+    map.keys()
+        .rfind(|k| k.eq_ignore_ascii_case(key))
+        .map_or(key, String::as_str)
+        .to_owned()
 }
 
 fn find<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {

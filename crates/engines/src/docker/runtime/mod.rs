@@ -51,7 +51,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         }
         Err(error) => error,
     };
-    say(&command, &error);
+    report_error(&command, &error);
     ExitCode::FAILURE
 }
 
@@ -79,7 +79,7 @@ fn prepare(command: &RuncCommand) -> anyhow::Result<()> {
 }
 
 /// Reports an error on standard error and in runc's log, whose last entry containerd shows.
-fn say(command: &RuncCommand, error: &anyhow::Error) {
+fn report_error(command: &RuncCommand, error: &anyhow::Error) {
     let _ = writeln!(io::stderr(), "weft: {error}");
     if let Some(log) = command.log() {
         let line = serde_json::json!({ "level": "error", "msg": format!("weft: {error}") });
@@ -94,17 +94,17 @@ fn runc() -> anyhow::Result<PathBuf> {
         return Ok(PathBuf::from(runc));
     }
     let path = env::var_os("PATH").unwrap_or_default();
-    let own = fs::metadata("/proc/self/exe").ok();
-    let own = own.map(|own| (own.dev(), own.ino()));
+    let own = fs::metadata("/proc/self/exe")
+        .ok()
+        .map(|own| (own.dev(), own.ino()));
     find_runc(&path, own).context(NO_RUNC)
 }
 
 fn find_runc(path: &OsStr, own: Option<(u64, u64)>) -> Option<PathBuf> {
     let usual = USUAL_DIRS.iter().map(PathBuf::from);
-    let candidates = env::split_paths(path)
+    env::split_paths(path)
         .chain(usual)
-        .map(|dir| dir.join("runc"));
-    candidates
+        .map(|dir| dir.join("runc"))
         .into_iter()
         .find(|candidate| is_other_program(candidate, own))
 }
@@ -162,18 +162,18 @@ mod tests {
             "--bundle",
             "/nonexistent",
             "c1",
-        ];
-        let arguments = arguments.map(OsString::from);
+        ]
+        .map(OsString::from);
         let command = RuncCommand::parse(&arguments);
         let error = prepare(&command).unwrap_err();
-        say(&command, &error);
-        let said: serde_json::Value = serde_json::from_slice(&fs::read(&log).unwrap()).unwrap();
-        let message = said["msg"].as_str().unwrap();
+        report_error(&command, &error);
+        let text: serde_json::Value = serde_json::from_slice(&fs::read(&log).unwrap()).unwrap();
+        let message = text["msg"].as_str().unwrap();
         assert!(
             message.starts_with("weft: cannot read /nonexistent/config.json"),
             "{message}"
         );
-        assert_eq!(said["level"], "error");
+        assert_eq!(text["level"], "error");
     }
 
     #[test]

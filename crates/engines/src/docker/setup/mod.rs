@@ -204,8 +204,9 @@ fn default_of(config: &Map<String, Value>) -> Option<&str> {
 
 /// The default runtime before ours, according to the latest copy of the configuration that has another or none.
 fn former_default(now: &Map<String, Value>, path: &Path) -> Option<String> {
-    let copies = [File::open(&beside(path, BACKUP)).ok(), original::load(path)];
-    let mut copies = copies.into_iter().filter_map(|copy| copy?.json);
+    let mut copies = [File::open(&beside(path, BACKUP)).ok(), original::load(path)]
+        .into_iter()
+        .filter_map(|copy| copy?.json);
     let copy = copies.find(|copy| default_of(copy) != Some(RUNTIME))?;
     let former = default_of(&copy)?;
     // dockerd does not start with a default that it does not know. A name with dots is a shim's, and needs no entry.
@@ -274,13 +275,13 @@ impl Undo {
         if now == wanted {
             return Ok(false);
         }
-        let mut said = wanted.clone();
+        let mut message = wanted.clone();
         for (key, none) in [(DEFAULT, json!(DOCKERS_OWN)), (RUNTIMES, json!({}))] {
-            if now.contains_key(key) && !said.contains_key(key) {
-                said.insert(key.to_owned(), none);
+            if now.contains_key(key) && !message.contains_key(key) {
+                message.insert(key.to_owned(), none);
             }
         }
-        self.file.write(said)?;
+        self.file.write(message)?;
         Ok(true)
     }
 
@@ -425,7 +426,7 @@ mod tests {
     #[test]
     fn a_dockerd_that_runs_is_told_what_to_forget() {
         let nvidia = json!({ "nvidia": { "path": "n" } });
-        for (before, told) in [
+        for (before, after) in [
             (
                 json!({ "runtimes": nvidia }),
                 json!({ "runtimes": nvidia, "default-runtime": "runc" }),
@@ -440,7 +441,7 @@ mod tests {
             let as_it_was = fs::read(&path).unwrap();
             let undo = Undo::plan(&path, &ours(), false).unwrap();
             assert!(undo.write_for_reload().unwrap());
-            assert_eq!(read(&path), told);
+            assert_eq!(read(&path), after);
             let Setup::Written(Some(copy)) = undo.finish().unwrap() else {
                 panic!("no copy");
             };
