@@ -4,6 +4,7 @@ use weft_ipam::{Rule, Rules};
 
 use crate::chaos::chaos;
 use crate::decisions::decisions;
+use crate::operations::{objects, revocation, rotation};
 use crate::peer::Settings;
 use crate::reclaim::reclaim;
 use crate::world::World;
@@ -42,10 +43,20 @@ pub(crate) enum Broken {
     NoEpoch,
     /// An elector forgets its votes when it restarts.
     ForgetfulElector,
+    /// Removals are not saved.
+    NoTombstones,
+    /// A revocation ends no connection.
+    NoDisconnect,
+    /// Every host that can carry a gateway does.
+    NoRanks,
+    /// Rules are not made anew when a remote container changes.
+    StaleLabels,
+    /// Replies and address messages do not wait for the disk.
+    EarlyReplies,
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 20] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -61,6 +72,11 @@ impl Broken {
         Self::NoOutcome,
         Self::NoEpoch,
         Self::ForgetfulElector,
+        Self::NoTombstones,
+        Self::NoDisconnect,
+        Self::NoRanks,
+        Self::StaleLabels,
+        Self::EarlyReplies,
     ];
 
     /// What the rule is called on the command line.
@@ -82,6 +98,11 @@ impl Broken {
             Self::NoOutcome => Rule::Outcome.label(),
             Self::NoEpoch => Rule::Epoch.label(),
             Self::ForgetfulElector => Rule::Votes.label(),
+            Self::NoTombstones => "tombstones",
+            Self::NoDisconnect => "disconnect",
+            Self::NoRanks => "ranks",
+            Self::StaleLabels => "remote-labels",
+            Self::EarlyReplies => "save-first",
         }
     }
 
@@ -106,6 +127,11 @@ impl Broken {
             }
             Self::NoEpoch => "what a peer granted unseen is void once it is taken over",
             Self::ForgetfulElector => "an elector knows its votes after a restart",
+            Self::NoTombstones => "a removal is saved like an object",
+            Self::NoDisconnect => "a revocation ends connections before it sends the password",
+            Self::NoRanks => "a host leaves a gateway to the one before it",
+            Self::StaleLabels => "rules follow the labels of other hosts' containers",
+            Self::EarlyReplies => "replies and address messages wait for the disk",
         }
     }
 
@@ -129,6 +155,11 @@ impl Broken {
             | Self::ForgetfulElector => &["may both use"],
             // What was granted unseen may also bring the dead peer's own word back.
             Self::NoEpoch => &["may both use", "still owns"],
+            Self::NoTombstones => &["has returned"],
+            Self::NoDisconnect => &["has received the new password"],
+            Self::NoRanks => &["carries the gateways"],
+            Self::StaleLabels => &["wrong verdict"],
+            Self::EarlyReplies => &["before its change is on the disk"],
         }
     }
 
@@ -150,6 +181,8 @@ impl Broken {
             | Self::NoOutcome
             | Self::ForgetfulElector => 3,
             Self::NoReplayWindow => 5,
+            Self::NoTombstones | Self::NoRanks | Self::StaleLabels | Self::EarlyReplies => 7,
+            Self::NoDisconnect => 9,
         }
     }
 
@@ -157,6 +190,11 @@ impl Broken {
     pub(crate) fn of_peer(self) -> Option<weft_peer::Rule> {
         match self {
             Self::NoBarrier => Some(weft_peer::Rule::Barrier),
+            Self::NoTombstones => Some(weft_peer::Rule::Tombstones),
+            Self::NoDisconnect => Some(weft_peer::Rule::DisconnectFirst),
+            Self::NoRanks => Some(weft_peer::Rule::Ranks),
+            Self::StaleLabels => Some(weft_peer::Rule::RemoteLabels),
+            Self::EarlyReplies => Some(weft_peer::Rule::SaveFirst),
             _ => None,
         }
     }
@@ -173,13 +211,7 @@ impl Broken {
             Self::NoOutcome => Rules::breaking(Rule::Outcome),
             Self::NoEpoch => Rules::breaking(Rule::Epoch),
             Self::ForgetfulElector => Rules::breaking(Rule::Votes),
-            Self::Nothing
-            | Self::NoBarrier
-            | Self::NoDuplicateFilter
-            | Self::ForgetfulDisk
-            | Self::LoudConflicts
-            | Self::StickyNames
-            | Self::NoReplayWindow => Rules::KEPT,
+            _ => Rules::KEPT,
         }
     }
 }
@@ -188,13 +220,16 @@ impl Broken {
 #[cfg(test)]
 const NARROW: u64 = 4;
 
-/// What a seed stands for: mostly faults of all kinds, now and then one narrow story.
+/// What a seed stands for: one narrow story, faults of all kinds, or a network that is operated among faults.
 pub(crate) fn story(seed: u64, broken: Broken) -> World {
     match seed % 10 {
         0 => meeting(seed, broken),
         1 => flapping(seed, broken),
         2 => reclaim(seed, broken),
         3 => decisions(seed, broken),
+        7 => objects(seed, broken),
+        8 => rotation(seed, broken),
+        9 => revocation(seed, broken),
         _ => chaos(seed, broken),
     }
 }
@@ -214,15 +249,14 @@ fn meeting(seed: u64, broken: Broken) -> World {
     if world.chance(500) {
         world.net.weather.message_loss = 400;
     }
-    for n in [0, 1, 0, 1, 0, 1, 0, 1] {
-        world.launch(n);
-    }
+    // Half of the pool each, so that some have the same address wherever each peer begins.
+    let containers: Vec<_> = (0..14).map(|c| world.launch(c % 2)).collect();
     world.run_secs(1);
     world.connect(1, 0);
     for _ in 0..400 {
         world.run_ms(10);
-        for c in 0..8 {
-            world.send_frame(c, None);
+        for c in &containers {
+            world.send_frame(*c, None);
         }
     }
     world

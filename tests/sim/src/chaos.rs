@@ -24,6 +24,10 @@ pub(crate) fn chaos(seed: u64, broken: Broken) -> World {
     world.crashes = world.random(2) * 40;
     world.wear_hosts();
     world.wrong_clocks = world.chance(300);
+    world.has_objects = world.chance(500);
+    if world.has_objects && world.chance(500) {
+        world.make_password();
+    }
     let (told, discovery) = (world.random(1000), world.chance(700));
     // Small ones, which run short of addresses, and one as large as they are in practice.
     let (first, second) = (world.pick(8), world.pick(8));
@@ -46,6 +50,10 @@ pub(crate) fn chaos(seed: u64, broken: Broken) -> World {
         let pause = world.random(longest);
         world.run_ms(pause);
         something_happens(&mut world);
+        if world.has_objects && world.chance(300) {
+            let n = world.pick(world.peers.len());
+            world.operate(n);
+        }
     }
     mend(&mut world);
     world.settle();
@@ -53,9 +61,10 @@ pub(crate) fn chaos(seed: u64, broken: Broken) -> World {
 }
 
 impl World {
-    /// A peer's, with the pool that all have in this run.
+    /// A peer's, with the pool and password that all have in this run.
     fn settings(&self, n: usize) -> Settings {
         let mut settings = Settings::new(n);
+        settings.psk = self.model.keyring.anchor();
         if let Some(pool) = self.first_pool {
             settings.pools = vec![pool];
         }
@@ -98,7 +107,7 @@ fn something_happens(world: &mut World) {
             let silently = world.chance(500);
             fail(world, a, silently);
         }
-        97 if world.chance(200) => clone_somebody(world, a, b),
+        97 if world.chance(400) => clone_somebody(world, a, b),
         97 => join_or_leave(world, a),
         98 => {
             world.fault("stopped");
@@ -161,7 +170,7 @@ pub(crate) fn partition(world: &mut World) {
     }
 }
 
-fn fail(world: &mut World, n: usize, silently: bool) {
+pub(crate) fn fail(world: &mut World, n: usize, silently: bool) {
     world.fault(if silently { "power lost" } else { "killed" });
     world.kill(n, silently);
     let down = Duration::from_millis(world.random(20_000));

@@ -10,14 +10,22 @@ use weft_ipam::{Addr, Cidr};
 use weft_peer::convert::api_cidr;
 use weft_peer::{Answer, Failure, Now, Peer, Pending, Ticket};
 
+use crate::objects::Outcome;
+use crate::policies::PolicyModel;
 use crate::world::{Delivery, World};
 
-/// A command that waits for its reply. Containers go by their numbers.
+/// A command that waits for its reply. Containers, changes and passwords go by their numbers.
 #[derive(Debug)]
 pub(crate) enum Request {
     Allocate(usize),
     Claim(usize),
     Name(usize),
+    /// With the policies that isolated the container when it was sent.
+    Labels(usize, Vec<PolicyModel>),
+    Change(usize),
+    AddPassword(usize),
+    RemovePassword(usize),
+    Revoke(usize),
     /// One whose reply tells the model nothing.
     Other,
 }
@@ -34,11 +42,11 @@ impl World {
         let up = self.peers[n].up.as_mut()?;
         let value = match call(up, now) {
             Ok(pending) => {
-                up.requests.insert(pending.ticket, request);
+                up.requests.insert(pending.ticket, (request, false));
                 Some(pending.value)
             }
             Err(failure) => {
-                self.on_refusal(request, failure);
+                self.on_refusal(n, &request, failure, Outcome::NothingChanged);
                 None
             }
         };
@@ -48,14 +56,18 @@ impl World {
 
     pub(crate) fn on_reply(&mut self, n: usize, ticket: Ticket, result: Result<Answer, Failure>) {
         let request = self.up(n).requests.remove(&ticket);
-        let request = request.expect("an answer to nothing, or a second one");
+        let (request, was_on_disk) = request.expect("an answer to nothing, or a second one");
         let answer = match result {
             Ok(answer) => answer,
-            Err(failure) => return self.on_refusal(request, failure),
+            Err(failure) if failure.error.contains("nothing was changed") => {
+                self.sight("commands refused for the disk");
+                return self.on_refusal(n, &request, failure, Outcome::NothingChanged);
+            }
+            Err(failure) => return self.on_refusal(n, &request, failure, Outcome::Unknown),
         };
         self.model.checked(1);
         assert!(
-            self.is_on_disk(n, &request),
+            was_on_disk || self.is_on_disk(n, &request) || self.is_outdated(n, &request),
             "n{n} answers {request:?} before its change is on the disk {}",
             self.replay()
         );
@@ -65,35 +77,84 @@ impl World {
                 self.later(Duration::ZERO, Delivery::Attach(c));
             }
             (Request::Claim(c), _) => self.model.note_answer(c),
+            (Request::Labels(c, isolating), _) => self.note_labels(c, &isolating),
+            (Request::Change(number), _) => self.note_change(number, Outcome::Done),
+            (
+                request @ (Request::AddPassword(_)
+                | Request::RemovePassword(_)
+                | Request::Revoke(_)),
+                _,
+            ) => self.note_password(n, &request, Outcome::Done),
             (Request::Name(_) | Request::Other, _) => {}
             (request, answer) => panic!("{answer:?} is no answer to {request:?}"),
         }
     }
 
-    fn on_refusal(&mut self, request: Request, failure: Failure) {
-        match request {
+    fn on_refusal(&mut self, n: usize, request: &Request, failure: Failure, outcome: Outcome) {
+        match *request {
             Request::Allocate(c) | Request::Claim(c) => {
                 self.model.note_answer(c);
                 self.model.errors.push((c, failure));
             }
-            Request::Name(_) | Request::Other => {}
+            Request::Change(number) => self.note_change(number, outcome),
+            Request::AddPassword(_) | Request::RemovePassword(_) | Request::Revoke(_) => {
+                self.note_password(n, request, outcome)
+            }
+            Request::Name(_) | Request::Labels(..) | Request::Other => {}
         }
     }
 
-    /// What a container has lost again since it asked need not be there.
+    /// A write has reached the disk. A later one may replace what it brought before the replies come.
+    pub(crate) fn note_written(&mut self, n: usize) {
+        let mut requests = std::mem::take(&mut self.up(n).requests);
+        for (request, was_on_disk) in requests
+            .values_mut()
+            .filter(|(_, was_on_disk)| !was_on_disk)
+        {
+            *was_on_disk = self.is_on_disk(n, request);
+        }
+        self.up(n).requests = requests;
+    }
+
     fn is_on_disk(&self, n: usize, request: &Request) -> bool {
-        let (disk, up) = (&self.peers[n].disk, self.peers[n].up());
+        let (disk, model) = (&self.peers[n].disk, &self.model);
         match *request {
-            Request::Allocate(c) | Request::Claim(c) => {
-                let id = &self.model.containers[c].id;
-                up.ipam().lookup(id).is_empty() || disk.has_address(id)
+            Request::Allocate(c) | Request::Claim(c) => disk.has_address(&model.containers[c].id),
+            Request::Name(c) => disk
+                .names
+                .iter()
+                .any(|name| name.container == model.containers[c].id.as_str()),
+            Request::Labels(c, _) => self.are_labels_saved(c),
+            Request::Change(number) => model.changes[number].is_on(disk),
+            Request::AddPassword(number) | Request::Revoke(number) => {
+                model.keyring.is_on(disk, number, false)
             }
-            Request::Name(c) => {
-                let id = self.model.containers[c].id.as_str();
-                self.model.gone.contains(&c) || disk.names.iter().any(|name| name.container == id)
-            }
+            Request::RemovePassword(number) => model.keyring.is_on(disk, number, true),
             Request::Other => true,
         }
+    }
+
+    /// Whether a container has lost what it asked for, so that no write may ever have had it.
+    fn is_outdated(&self, n: usize, request: &Request) -> bool {
+        match *request {
+            Request::Allocate(c) | Request::Claim(c) => self.peers[n]
+                .up()
+                .ipam()
+                .lookup(&self.model.containers[c].id)
+                .is_empty(),
+            Request::Name(c) | Request::Labels(c, _) => self.model.gone.contains(&c),
+            _ => false,
+        }
+    }
+
+    /// Whether a peer writes nothing, and has answered all commands but those for addresses, which may wait without end.
+    pub(crate) fn is_idle(&self, n: usize) -> bool {
+        let up = self.peers[n].up();
+        !up.writer.is_writing
+            && up
+                .requests
+                .values()
+                .all(|(request, _)| matches!(request, Request::Allocate(_) | Request::Claim(_)))
     }
 
     /// `weft rmpeer` for every peer that is gone for good.
@@ -159,6 +220,9 @@ impl World {
     pub(crate) fn attach(&mut self, c: usize) {
         if let Some(addr) = self.model.address(c) {
             self.add_name(c, &format!("c{c}"), addr.into());
+        }
+        if self.has_objects && !self.model.gone.contains(&c) {
+            self.bind(c);
         }
     }
 

@@ -137,6 +137,7 @@ impl World {
         let writer = &mut self.up(n).writer;
         (writer.has_unsaved_pool, writer.must_hold_messages) = (false, false);
         self.peers[n].disk = writer.state.clone();
+        self.note_written(n);
         if self.is_crashing(20) {
             return self.crash(n, "killed after a write");
         }

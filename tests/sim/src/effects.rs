@@ -61,6 +61,7 @@ impl World {
         // Where only costs are of interest no frames are sent.
         if !self.unchecked {
             self.note_conflicts(n);
+            self.check_revoked(n);
             if is_stale {
                 self.replace_forwarding(n);
             }
@@ -94,7 +95,11 @@ impl World {
                 }
             }
             Effect::Reply(ticket, result) => self.on_reply(n, ticket, result),
-            Effect::Reconcile => self.reconcile(n),
+            Effect::Reconcile => {
+                self.check_objects(n);
+                self.check_gateway_rules(n);
+                self.reconcile(n);
+            }
             // All containers of a host are at one bridge, and that has no other port.
             Effect::FindPorts(macs) => {
                 for (network, mac) in macs {

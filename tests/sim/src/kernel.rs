@@ -52,6 +52,17 @@ impl World {
         }
     }
 
+    /// The link by which a host carries gateways goes down, or comes up again.
+    pub(crate) fn toggle_uplink(&mut self, n: usize) {
+        self.fault("uplink changed");
+        let peer = &mut self.peers[n];
+        peer.kernel.is_uplink_down ^= true;
+        if let Some(up) = &mut peer.up {
+            up.driver.done.remove(&Part::Gateways);
+            self.begin_part(n, Part::Gateways, Duration::ZERO);
+        }
+    }
+
     fn begin_part(&mut self, n: usize, part: Part, pause: Duration) {
         let driver = &mut self.up(n).driver;
         let done = driver.done.get(&part).copied().unwrap_or(0);
@@ -85,7 +96,7 @@ impl World {
             driver.done.insert(part, version);
             return self.begin_part(n, part, Duration::ZERO);
         }
-        driver.adopted.insert(part);
+        let is_first = driver.adopted.insert(part);
         let mut trouble = Vec::new();
         let mut observed = None;
         if wants_table && self.chance(self.hosts.refusals) {
@@ -96,7 +107,8 @@ impl World {
             });
             self.begin_part(n, part, RETRY);
         } else {
-            observed = self.write_part(n, part, &desired);
+            observed = self.write_part(n, part, &desired, is_first);
+            self.check_gateway_rules(n);
             self.up(n).driver.done.insert(part, version);
             self.begin_part(n, part, Duration::ZERO);
         }
@@ -111,7 +123,13 @@ impl World {
     }
 
     /// Changes the kernel; returns what the driver observes as it does.
-    fn write_part(&mut self, n: usize, part: Part, desired: &Desired) -> Option<Report> {
+    fn write_part(
+        &mut self,
+        n: usize,
+        part: Part,
+        desired: &Desired,
+        is_first: bool,
+    ) -> Option<Report> {
         let kernel = &mut self.peers[n].kernel;
         match part {
             Part::Policies => kernel.policies = desired.policies.value().clone(),
@@ -119,6 +137,12 @@ impl World {
             Part::Gateways => {
                 let name =
                     |gateway: &weft_desired::GatewayInstance| gateway.gateway.spec().name.clone();
+                // The driver of a new run finds the addresses that the last one left.
+                let found = if is_first {
+                    kernel.gateways.clone()
+                } else {
+                    BTreeSet::new()
+                };
                 kernel.gateways = desired
                     .gateways
                     .iter()
@@ -130,7 +154,7 @@ impl World {
                         trouble: kernel
                             .is_uplink_down
                             .then(|| "the uplink is down".to_owned()),
-                        has_address: kernel.gateways.contains(&name),
+                        has_address: kernel.gateways.contains(&name) || found.contains(&name),
                     };
                     (name, status)
                 };

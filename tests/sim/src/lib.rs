@@ -8,8 +8,9 @@
 //! * The hosts: `world` has the time and all that is on its way, `peer` one host, and `effects` what its peer wants of it.
 //!   `underlay`, `dataplane`, `disk`, `kernel` and `clock` carry that out, and `commands` is the operator.
 //! * The checks: `model` has what must be true at any moment, and `settled` what must be true once all is quiet.
-//! * The stories that a seed tells: `chaos`, `reclaim` and `decisions`. `broken` tells them with a rule switched off, and
-//!   `seeds` counts what came of many.
+//!   `objects`, `policies` and `passwords` each have what an operator does to these, and what must come of it.
+//! * The stories that a seed tells: `chaos`, `reclaim`, `decisions` and `operations`. `broken` tells them with a rule
+//!   switched off, and `seeds` counts what came of many.
 //! * Single stories, as tests: `scenarios`, `sparse`, `liveness`, `clones` and `pools`.
 //!
 //! `cargo xtask sim` runs many more seeds than the tests do, or one of them alone.
@@ -37,7 +38,11 @@ mod kernel;
 #[cfg(test)]
 mod liveness;
 mod model;
+mod objects;
+mod operations;
+mod passwords;
 mod peer;
+mod policies;
 #[cfg(test)]
 mod pools;
 mod program;

@@ -15,6 +15,9 @@ use weft_ipam::{Addr, Allocator, Cidr, ContainerId};
 use weft_peer::Failure;
 use weft_wire::{Frame, MacAddr};
 
+use crate::objects::Change;
+use crate::passwords::Keyring;
+use crate::policies::Interface;
 use crate::world::World;
 
 #[derive(Default)]
@@ -22,6 +25,9 @@ pub(crate) struct Model {
     /// How many comparisons with what should be were made.
     pub(crate) checks: Cell<u64>,
     pub(crate) containers: Vec<Container>,
+    /// The commands that apply or remove objects, in order.
+    pub(crate) changes: Vec<Change>,
+    pub(crate) keyring: Keyring,
     /// Containers that ended.
     pub(crate) gone: BTreeSet<usize>,
     /// Addresses in use: answered, not freed, not lost to another peer.
@@ -56,6 +62,8 @@ pub(crate) struct Container {
     pub(crate) mac: MacAddr,
     /// Where its address is to come from, if not from the default pool.
     pub(crate) subnet: Option<Cidr>,
+    /// From when it is attached, in runs with objects.
+    pub(crate) interface: Option<Interface>,
 }
 
 impl Container {
@@ -86,6 +94,7 @@ impl Model {
             id: ContainerId::new(&format!("c{c}")),
             mac: MacAddr::from_bytes([0x02, 0xc0, 0, 0, high, low]),
             subnet,
+            interface: None,
         });
         c
     }

@@ -69,8 +69,8 @@ pub(crate) struct Up {
     pub(crate) peer: weft_peer::Peer,
     pub(crate) writer: Writer,
     pub(crate) driver: Driver,
-    /// The commands that wait for their replies.
-    pub(crate) requests: BTreeMap<Ticket, Request>,
+    /// The commands that wait for their replies, each with whether its change has been on the disk.
+    pub(crate) requests: BTreeMap<Ticket, (Request, bool)>,
     /// The copy of the names that a resolver answers from.
     pub(crate) names: NameTable,
     /// Bytes of gossip so far.

@@ -159,7 +159,7 @@ fn put_back(world: &mut World, n: usize, disk: Disk) {
     watch(world, 20);
 }
 
-fn cut_off(world: &mut World, n: usize) {
+pub(crate) fn cut_off(world: &mut World, n: usize) {
     for other in (0..world.peers.len()).filter(|other| *other != n) {
         world.net.cut.extend([(n, other), (other, n)]);
     }

@@ -71,6 +71,9 @@ impl Tally {
         for (kind, times) in &world.faults {
             *self.faults.entry(kind).or_default() += times;
         }
+        for (kind, times) in &world.sights {
+            *self.sights.entry(kind).or_default() += times;
+        }
         let replayed = world.model.drops.get(&DropReason::Replayed.index());
         for (kind, times) in [
             ("addresses lost to another ring", world.model.conflicts),
@@ -92,7 +95,7 @@ impl Tally {
 
     /// A kind of fault, or a thing to see, that there was none of. A few seeds may lack some.
     pub(crate) fn lack(&self) -> Option<&'static str> {
-        let all = FAULTS.iter().chain(self.sights.keys());
+        let all = FAULTS.iter().chain(SIGHTS).chain(self.sights.keys());
         let times = |kind| self.faults.get(kind).or_else(|| self.sights.get(kind));
         all.copied()
             .find(|kind| times(*kind).is_none_or(|times| *times == 0))
@@ -115,6 +118,7 @@ pub(crate) const FAULTS: &[&str] = &[
     "disk full",
     "disk lost",
     "disk stalled",
+    "down during a revocation",
     "electors restarted",
     "kernel refused",
     "killed",
@@ -127,6 +131,7 @@ pub(crate) const FAULTS: &[&str] = &[
     "power lost",
     "restarted",
     "stopped",
+    "uplink changed",
     "wave of joins",
     "wave of leaves",
     "write failed",
@@ -134,9 +139,27 @@ pub(crate) const FAULTS: &[&str] = &[
     "wrong clock",
 ];
 
+/// Everything that [`World::sight`] is told of.
+const SIGHTS: &[&str] = &[
+    "commands refused for the disk",
+    "containers relabelled",
+    "gateways applied",
+    "gateways carried in a partition",
+    "hosts launched with a revocation's password",
+    "hosts revoked",
+    "labels confirmed under a policy",
+    "objects applied unchanged",
+    "objects removed",
+    "passwords added",
+    "passwords removed",
+    "passwords removed at the same moment",
+    "policies applied",
+    "services applied",
+];
+
 #[test]
 fn whatever_happens_all_comes_right_in_the_end() {
-    let seeds = number("WEFT_SEEDS").unwrap_or(6);
+    let seeds = number("WEFT_SEEDS").unwrap_or(10);
     let tally = run_seeds(0..seeds, Broken::Nothing);
     let lines: Vec<_> = tally
         .failures

@@ -19,6 +19,16 @@ struct Sent {
     to: BTreeSet<usize>,
 }
 
+/// What is waited for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Objects,
+    All,
+}
+
+/// Says what a peer of a group lacks.
+type Check = fn(&World, usize, &BTreeSet<usize>) -> Option<String>;
+
 /// The longest wait between two dials is 90 s, and gossip takes a peer for dead after 15 s.
 const BOUND: Duration = Duration::from_secs(150);
 /// How often somebody looks after peers that are gone for good.
@@ -27,13 +37,32 @@ const OPERATOR: Duration = Duration::from_secs(20);
 impl World {
     /// Runs until all is as it should be, and checks that it stays so and that frames pass.
     pub(crate) fn settle(&mut self) -> Duration {
+        let took = self.wait_for(Scope::All);
+        self.exchange_frames();
+        took
+    }
+
+    /// The same for connections, objects and passwords alone, which come right in each part of a partition.
+    pub(crate) fn wait_for_quiet(&mut self) {
+        self.wait_for(Scope::Objects);
+        let groups = self.joined();
+        if groups.len() > 1
+            && self
+                .peers
+                .iter()
+                .any(|peer| !peer.kernel.gateways.is_empty())
+        {
+            self.sight("gateways carried in a partition");
+        }
+    }
+
+    fn wait_for(&mut self, scope: Scope) -> Duration {
         let began = self.now;
-        let mut why = self.unsettled();
         let mut operator = began + OPERATOR;
         let slowest = self.peers.iter().map(|peer| peer.clock.rate).min();
         let bound = BOUND * Clock::RIGHT.rate / slowest.unwrap_or(Clock::RIGHT.rate);
-        while let Some(reason) = &why {
-            if self.now >= operator {
+        while let Some(reason) = self.first_lack(scope, true) {
+            if self.now >= operator && scope == Scope::All {
                 operator += OPERATOR;
                 self.remove_lost(0);
             }
@@ -43,17 +72,15 @@ impl World {
                 self.replay()
             );
             self.run_ms(250);
-            why = self.unsettled();
         }
         let took = self.now - began;
         self.run_secs(3);
         // What changes just then takes a moment to be known by all.
-        if self.first_lack(false).is_some() {
+        if self.first_lack(scope, false).is_some() {
             self.run_ms(500);
         }
-        let after = self.first_lack(false);
+        let after = self.first_lack(scope, false);
         assert_eq!(after, None, "it does not stay settled {}", self.replay());
-        self.exchange_frames();
         took
     }
 
@@ -70,25 +97,46 @@ impl World {
         same && self.net.joins(a, b)
     }
 
-    fn unsettled(&self) -> Option<String> {
-        self.first_lack(true)
-    }
-
     /// Without `leftovers` streams may come and go: a target whose peer is connected otherwise is
-    /// dialled to find out that it is.
-    fn first_lack(&self, leftovers: bool) -> Option<String> {
-        for group in self.joined() {
-            for a in group.iter().filter(|n| self.peers[**n].up.is_some()) {
-                self.model.checked(5);
-                let all = [
-                    self.lacks_connections(*a, &group),
-                    self.lacks_addresses(*a, &group),
-                    self.lacks_space(*a, &group),
-                    self.lacks_names(*a, &group),
-                    self.has_leftovers(*a).filter(|_| leftovers),
-                ];
-                if let Some(why) = all.into_iter().flatten().next() {
-                    return Some(format!("n{a}: {why}"));
+    /// dialled to find out that it is. So may writes.
+    fn first_lack(&self, scope: Scope, leftovers: bool) -> Option<String> {
+        let mut checks: Vec<Check> = vec![Self::lacks_connections];
+        if scope == Scope::All {
+            checks.extend([
+                Self::lacks_addresses as Check,
+                Self::lacks_space,
+                Self::lacks_names,
+            ]);
+            if leftovers {
+                checks.push(|world, a, _| world.has_leftovers(a));
+            }
+        }
+        if leftovers {
+            checks.push(|world, a, _| {
+                (!world.is_idle(a)).then(|| {
+                    format!(
+                        "writes, or owes replies: {:?}",
+                        world.peers[a].up().requests
+                    )
+                })
+            });
+        }
+        if self.has_objects {
+            checks.extend([
+                Self::lacks_passwords as Check,
+                Self::lacks_revisions,
+                Self::lacks_gateways,
+                Self::lacks_verdicts,
+            ]);
+        }
+        let groups = self.joined();
+        for check in checks {
+            for group in &groups {
+                for a in group.iter().filter(|n| self.peers[**n].up.is_some()) {
+                    self.model.checked(1);
+                    if let Some(why) = check(self, *a, group) {
+                        return Some(format!("n{a}: {why}"));
+                    }
                 }
             }
         }

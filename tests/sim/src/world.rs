@@ -38,6 +38,10 @@ pub(crate) struct World {
     pub(crate) unchecked: bool,
     /// How often each kind of fault was made.
     pub(crate) faults: BTreeMap<&'static str, u64>,
+    /// How often each thing that is no fault has happened.
+    pub(crate) sights: BTreeMap<&'static str, u64>,
+    /// Whether there are policies, services and gateways, and containers have interfaces and labels for them.
+    pub(crate) has_objects: bool,
     /// Whether clocks run at rates and show times of their own.
     pub(crate) wrong_clocks: bool,
     /// Between which rates.
@@ -101,6 +105,8 @@ impl World {
             broken: Broken::Nothing,
             unchecked: false,
             faults: BTreeMap::new(),
+            sights: BTreeMap::new(),
+            has_objects: false,
             wrong_clocks: false,
             rates: 600..1601,
             first_pool: None,
@@ -194,6 +200,10 @@ impl World {
 
     pub(crate) fn fault(&mut self, kind: &'static str) {
         *self.faults.entry(kind).or_default() += 1;
+    }
+
+    pub(crate) fn sight(&mut self, kind: &'static str) {
+        *self.sights.entry(kind).or_default() += 1;
     }
 
     pub(crate) fn run(&mut self, duration: Duration) {
@@ -318,15 +328,19 @@ impl World {
     pub(crate) fn lose_disk(&mut self, n: usize) {
         self.kill(n, true);
         self.lost.push(self.peers[n].name);
-        let settings = self.peers[n].settings.clone();
-        self.peers[n].replace(settings, &mut self.rng);
+        self.reinstall(n);
         self.model.forget_peer(n);
     }
 
     /// `weft reset --identity` of a clone: it is a host like any other when it starts again.
     pub(crate) fn reset_identity(&mut self, n: usize) {
         self.kill(n, false);
-        let settings = self.peers[n].settings.clone();
+        self.reinstall(n);
+    }
+
+    fn reinstall(&mut self, n: usize) {
+        let mut settings = self.peers[n].settings.clone();
+        settings.psk = self.model.keyring.anchor().or(settings.psk);
         self.peers[n].replace(settings, &mut self.rng);
     }
 

@@ -1,0 +1,396 @@
+//! Operators apply and remove policies, services and gateways, and a ledger records what each of them was told.
+//!
+//! * Once all is quiet, connected peers hold the same revisions, in memory and on their disks.
+//! * A change that was confirmed is not lost while its host is among them, and so no removed object returns.
+//! * A command that has said that nothing was changed leaves no trace, and neither does applying what is in force.
+//! * Each gateway is active on the first of its hosts that can carry it, and never without its rules.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+use weft_desired::gateway::Gateway;
+use weft_desired::service::Service;
+use weft_gossip::{Kind, Revision};
+use weft_peer::{Failure, Now, Peer, Pending};
+use weft_wire::PeerName;
+
+use crate::commands::Request;
+use crate::disk::Disk;
+use crate::policies::PolicyModel;
+use crate::world::World;
+
+/// Each manifest has one number of five digits: this one plus that of the change that made it.
+const FIRST_MARK: usize = 20_000;
+
+/// A command that applies or removes an object.
+#[derive(Debug)]
+pub(crate) struct Change {
+    kind: Kind,
+    id: String,
+    /// None for a removal.
+    manifest: Option<Manifest>,
+    pub(crate) author: PeerName,
+    /// The time of the revision that was in force on its host; 0 if there was none.
+    replaces: u64,
+    outcome: Outcome,
+    /// Its host had been revoked.
+    pub(crate) is_foreign: bool,
+}
+
+/// What the operator knows of a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// There was no reply, or one that leaves it open.
+    Unknown,
+    Done,
+    NothingChanged,
+}
+
+#[derive(Debug, Clone)]
+enum Manifest {
+    Policy(PolicyModel),
+    /// The hosts that may carry it, in order; all if there are none.
+    Gateway(Vec<usize>),
+    Service,
+}
+
+impl Change {
+    /// Whether a disk has it, or a later change of the object.
+    pub(crate) fn is_on(&self, disk: &Disk) -> bool {
+        let saved = match self.manifest {
+            Some(_) => disk.sections.objects.get(&self.kind),
+            None => disk.history.changes.get(self.kind.label()),
+        };
+        saved
+            .and_then(|all| all.get(&self.id))
+            .is_some_and(|saved| saved.since > self.replaces)
+    }
+
+    fn is_of(&self, kind: Kind, id: &str) -> bool {
+        self.kind == kind && self.id == id
+    }
+
+    fn call(
+        &self,
+        number: usize,
+    ) -> impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + use<> {
+        let (kind, id, manifest) = (self.kind, self.id.clone(), self.manifest.clone());
+        // Outside all pools, where no container gets them.
+        let host = id.bytes().last().unwrap();
+        let mark = FIRST_MARK + number;
+        move |peer, now| match manifest {
+            None => peer.remove(kind, &id, now),
+            Some(Manifest::Policy(policy)) => peer.apply_policies(&[policy.to_policy(&id)], now),
+            Some(Manifest::Gateway(hosts)) => {
+                let hosts: Vec<_> = hosts.iter().map(|n| format!("n{n}")).collect();
+                let spec = json!({
+                    "name": id,
+                    "to": ["192.0.2.0/24"],
+                    "hosts": hosts,
+                    "address": format!("192.0.2.{host}"),
+                    "for": { "mark": mark.to_string() },
+                    "inner": format!("10.98.0.{host}/24"),
+                });
+                peer.apply_gateway(
+                    Gateway::new(serde_json::from_value(spec).unwrap()).unwrap(),
+                    now,
+                )
+            }
+            Some(Manifest::Service) => {
+                let spec = json!({
+                    "name": id,
+                    "ports": [{ "port": 80, "target": mark }],
+                    "labels": { "role": "web" },
+                    "addresses": [format!("10.99.0.{host}/24")],
+                });
+                peer.apply_service(
+                    Service::new(serde_json::from_value(spec).unwrap()).unwrap(),
+                    now,
+                )
+            }
+        }
+    }
+}
+
+/// The number of the change that made a revision's manifest; none for a tombstone. Hosts differ in how they spell one.
+fn change_of(revision: &Revision) -> Option<usize> {
+    let mut numbers = revision
+        .manifest
+        .as_ref()?
+        .split(|c: char| !c.is_ascii_digit());
+    let mark = numbers.find(|digits| digits.len() == 5).unwrap();
+    Some(mark.parse::<usize>().unwrap() - FIRST_MARK)
+}
+
+/// What the operator does.
+impl World {
+    /// Applies or removes some object on a host.
+    pub(crate) fn change_object(&mut self, n: usize) {
+        let (kind, id) = match self.random(7) {
+            number @ 0..3 => (Kind::Policy, format!("default/p{number}")),
+            number @ 3..5 => (Kind::Gateway, format!("g{number}")),
+            number => (Kind::Service, format!("s{number}")),
+        };
+        let manifest = match kind {
+            _ if self.chance(300) => None,
+            Kind::Policy => {
+                let port = u16::try_from(FIRST_MARK + self.model.changes.len()).unwrap();
+                Some(Manifest::Policy(self.some_policy(port)))
+            }
+            Kind::Gateway => {
+                let (count, first) = (self.peers.len(), self.pick(self.peers.len()));
+                Some(Manifest::Gateway(
+                    (0..self.pick(4))
+                        .map(|place| (first + place) % count)
+                        .collect(),
+                ))
+            }
+            Kind::Service => Some(Manifest::Service),
+        };
+        self.submit(n, kind, id, manifest);
+    }
+
+    /// Removes one of the objects that a host has.
+    pub(crate) fn remove_object(&mut self, n: usize) {
+        if let Some(number) = self.some_object(n) {
+            let change = &self.model.changes[number];
+            self.submit(n, change.kind, change.id.clone(), None);
+        }
+    }
+
+    fn submit(&mut self, n: usize, kind: Kind, id: String, manifest: Option<Manifest>) {
+        if self.peers[n].up.is_none() {
+            return;
+        }
+        let change = Change {
+            replaces: self
+                .revision(n, kind, &id)
+                .map_or(0, |revision| revision.since),
+            kind,
+            id,
+            manifest,
+            author: self.peers[n].name,
+            outcome: Outcome::Unknown,
+            is_foreign: self.model.keyring.is_shut_out(n),
+        };
+        let number = self.model.changes.len();
+        let call = change.call(number);
+        self.model.changes.push(change);
+        self.command(n, Request::Change(number), call);
+    }
+
+    /// Applies an object again as it is. What else a busy host writes could not be told from a revision of this one, and a
+    /// provisional object is adopted by applying it.
+    pub(crate) fn apply_unchanged(&mut self, n: usize) {
+        let Some(number) = self.some_object(n).filter(|_| self.is_idle(n)) else {
+            return;
+        };
+        let (change, run) = (&self.model.changes[number], self.peers[n].run);
+        if self
+            .revision(n, change.kind, &change.id)
+            .is_some_and(|revision| revision.since == 0)
+        {
+            return;
+        }
+        let before = self.peers[n].up().writer.state.history.clone();
+        self.command(n, Request::Other, change.call(number));
+        self.sight("objects applied unchanged");
+        self.model.checked(1);
+        let is_same = self.peers[n]
+            .running(run)
+            .is_none_or(|up| up.writer.state.history.changes == before.changes);
+        assert!(
+            is_same,
+            "n{n} makes a revision of an unchanged object {}",
+            self.replay()
+        );
+    }
+
+    fn some_object(&mut self, n: usize) -> Option<usize> {
+        let revisions = self.peers[n].up.as_ref()?.revisions();
+        let all: Vec<_> = revisions
+            .filter_map(|(.., revision)| change_of(revision))
+            .collect();
+        (!all.is_empty()).then(|| all[self.pick(all.len())])
+    }
+
+    pub(crate) fn note_change(&mut self, number: usize, outcome: Outcome) {
+        let change = &mut self.model.changes[number];
+        change.outcome = outcome;
+        let sight = match (outcome, &change.manifest) {
+            (Outcome::Unknown, _) => return,
+            (Outcome::NothingChanged, _) => {
+                return (0..self.peers.len()).for_each(|n| self.check_objects(n));
+            }
+            (Outcome::Done, None) => "objects removed",
+            (Outcome::Done, Some(Manifest::Policy(_))) => "policies applied",
+            (Outcome::Done, Some(Manifest::Gateway(_))) => "gateways applied",
+            (Outcome::Done, Some(Manifest::Service)) => "services applied",
+        };
+        self.sight(sight);
+    }
+}
+
+/// The checks.
+impl World {
+    fn revision(&self, n: usize, kind: Kind, id: &str) -> Option<&Revision> {
+        let mut all = self.peers[n].up().revisions();
+        all.find(|(of, name, _)| *of == kind && *name == id)
+            .map(|(.., revision)| revision)
+    }
+
+    /// The manifests in force on a peer, each with its object's id.
+    fn manifests(&self, n: usize) -> impl Iterator<Item = (&String, &Manifest)> {
+        let revisions = self.peers[n].up().revisions();
+        revisions.filter_map(|(_, id, revision)| {
+            Some((
+                id,
+                self.model.changes[change_of(revision)?].manifest.as_ref()?,
+            ))
+        })
+    }
+
+    pub(crate) fn policies(&self, n: usize) -> Vec<PolicyModel> {
+        let policies = self
+            .manifests(n)
+            .filter_map(|(_, manifest)| match manifest {
+                Manifest::Policy(policy) => Some(*policy),
+                Manifest::Gateway(_) | Manifest::Service => None,
+            });
+        policies.collect()
+    }
+
+    /// What must be true of a peer's objects at any moment.
+    pub(crate) fn check_objects(&self, n: usize) {
+        let Some(up) = &self.peers[n].up else {
+            return;
+        };
+        for (kind, id, revision) in up.revisions() {
+            self.model.checked(1);
+            assert!(
+                self.origins(kind, id, revision)
+                    .any(|change| change.outcome != Outcome::NothingChanged),
+                "n{n} has a trace of a command that changed nothing: {kind} {id} {revision:?} {}",
+                self.replay()
+            );
+        }
+    }
+
+    /// The changes that a revision may come from.
+    fn origins(&self, kind: Kind, id: &str, revision: &Revision) -> impl Iterator<Item = &Change> {
+        let made_by = change_of(revision);
+        let all = self.model.changes.iter().enumerate();
+        all.filter(move |(number, change)| {
+            change.is_of(kind, id) && change.manifest.as_ref().map(|_| *number) == made_by
+        })
+        .map(|(_, change)| change)
+    }
+
+    /// A peer asks for a gateway's addresses only while its kernel has the rules.
+    pub(crate) fn check_gateway_rules(&self, n: usize) {
+        let peer = &self.peers[n];
+        for active in peer
+            .up()
+            .desired()
+            .gateways
+            .iter()
+            .filter(|one| one.is_active)
+        {
+            let name = &active.gateway.spec().name;
+            self.model.checked(1);
+            assert!(
+                peer.kernel
+                    .gateway_rules
+                    .gateways
+                    .iter()
+                    .any(|ruled| ruled.spec().name == *name),
+                "n{n} carries the gateway {name} without its rules {}",
+                self.replay()
+            );
+        }
+    }
+
+    pub(crate) fn lacks_revisions(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
+        let held = |n: usize| -> Vec<_> {
+            let revisions = self.peers[n].up().revisions();
+            revisions
+                .map(|(kind, id, revision)| (kind, id, revision.since, change_of(revision)))
+                .collect()
+        };
+        let (first, ours) = (*group.first()?, held(a));
+        if ours != held(first) {
+            return Some(format!(
+                "has the revisions {ours:?}, and n{first} {:?}",
+                held(first)
+            ));
+        }
+        let saved = self.peers[a]
+            .disk
+            .sections
+            .objects
+            .iter()
+            .flat_map(|(kind, all)| {
+                let objects = all.iter().filter(|(_, saved)| saved.manifest.is_some());
+                objects.map(|(id, saved)| (*kind, id, saved.since))
+            });
+        let objects = ours.iter().filter(|(.., change)| change.is_some());
+        if !saved.eq(objects.map(|(kind, id, since, _)| (*kind, *id, *since))) {
+            return Some(format!("has other objects on its disk than {ours:?}"));
+        }
+        let mut revisions = self.peers[a]
+            .up()
+            .revisions()
+            .filter(|_| !self.model.keyring.is_shut_out(a));
+        if let Some(foreign) = revisions.find(|(kind, id, revision)| {
+            self.origins(*kind, id, revision)
+                .all(|change| change.is_foreign)
+        }) {
+            return Some(format!(
+                "has a change that a revoked host made: {foreign:?}"
+            ));
+        }
+        // A change may be gone with its host, if no other had heard of it.
+        let is_here = |change: &&Change| group.iter().any(|n| self.peers[*n].name == change.author);
+        let confirmed = self
+            .model
+            .changes
+            .iter()
+            .filter(|change| change.outcome == Outcome::Done);
+        confirmed
+            .filter(is_here)
+            .find_map(|change| self.lacks_change(a, change))
+    }
+
+    fn lacks_change(&self, n: usize, change: &Change) -> Option<String> {
+        let Change { kind, id, .. } = change;
+        let is_removal = |other: &Change| other.is_of(*kind, id) && other.manifest.is_none();
+        self.model.checked(1);
+        match self.revision(n, *kind, id) {
+            Some(revision) if revision.since > change.replaces => None,
+            Some(revision) if revision.manifest.is_some() => Some(format!(
+                "an old {kind} {id} has returned: {revision:?} after {change:?}"
+            )),
+            None if self.model.changes.iter().any(is_removal) => None,
+            revision => Some(format!("has lost {change:?}: it has {revision:?}")),
+        }
+    }
+
+    pub(crate) fn lacks_gateways(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
+        let can = |n: &usize| group.contains(n) && !self.peers[*n].kernel.is_uplink_down;
+        let should = self.manifests(a).filter(|(_, manifest)| match manifest {
+            Manifest::Gateway(hosts) if hosts.is_empty() => {
+                group
+                    .iter()
+                    .copied()
+                    .filter(can)
+                    .min_by_key(|n| self.peers[*n].name)
+                    == Some(a)
+            }
+            Manifest::Gateway(hosts) => hosts.iter().copied().find(can) == Some(a),
+            Manifest::Policy(_) | Manifest::Service => false,
+        });
+        let should: BTreeSet<String> = should.map(|(id, _)| id.clone()).collect();
+        let has = &self.peers[a].kernel.gateways;
+        (*has != should).then(|| format!("carries the gateways {has:?} instead of {should:?}"))
+    }
+}
