@@ -82,6 +82,8 @@ fn no_feature_needs_the_nft_program_and_it_loads_what_it_lists() {
         "weft gateway add out --address 198.18.0.77 --host host1 --for app=client --to 198.18.0.3/32",
     );
     answers("c1", "198.18.0.3:8080", "198.18.0.77");
+    // The gateway keeps its users from link-local addresses, but not from the resolver.
+    lab.pings("c1", "c2", SOON);
     sh("host1", "weft expose");
     answers("host1", "10.32.7.7:80", "10.32.");
 

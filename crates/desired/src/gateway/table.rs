@@ -61,8 +61,9 @@ fn table(rules: &GatewayRules) -> Table {
         table.add_set(set.clone(), Set::new([Type::Addr(ip)]).with_keys(users));
         if ip == Ip::V4 {
             // These addresses mean something else on each host, such as a cloud's metadata service (RFC 3927 §7).
+            // The resolver has one too, but is on the bridge, whose frames the filter may see.
             let link_local = Cidr::of([169, 254, 0, 0].into(), 16);
-            let from_user = from_bridge().in_set([Saddr(ip)], set.clone());
+            let from_user = outbound().in_set([Saddr(ip)], set.clone());
             pass.push(from_user.in_subnet(Daddr, link_local).drop());
         }
         let destinations = gateway.spec().to.iter();
