@@ -1,7 +1,7 @@
 //! The status address: the report and the metrics, for anybody on the host.
 //!
 //! Every client is served at once. With too many connections, an idle one is closed: the oldest from the address that
-//! has the most. Responses are cached for a second. So no client can lock others out or cost the node more than two
+//! has the most. Responses are cached for a second. So no client can lock others out or cost the daemon more than two
 //! responses a second.
 
 pub(crate) mod flows;

@@ -1,7 +1,7 @@
 //! The TCP streams under the control connections: accept, dial, read, write.
 //!
 //! This module only moves bytes; the router state machine interprets them. Each stream has a reader task, which feeds
-//! the node's mailbox and waits while it is full, and a writer task with a byte-limited queue. A neighbour that does
+//! the daemon's mailbox and waits while it is full, and a writer task with a byte-limited queue. A neighbour that does
 //! not read is disconnected instead of filling the memory, and never blocks another.
 
 use std::collections::BTreeMap;
@@ -219,7 +219,7 @@ pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(128)
 }
 
-/// Hands every accepted stream to the node.
+/// Hands every accepted stream to the daemon.
 pub(crate) async fn accept_all(listener: TcpListener, inputs: mpsc::Sender<Event>) {
     loop {
         match listener.accept().await {
@@ -331,7 +331,7 @@ async fn write_all(
         };
         queued.fetch_sub(bytes.len(), Ordering::Relaxed);
         if written.is_err() {
-            // The reading task sees the same end and tells the node.
+            // The reading task sees the same end and tells the daemon.
             return;
         }
     }

@@ -7,7 +7,7 @@
 //!   finds out what is missing.
 //! * With a new neighbour the comparison begins at once; `catch_up.rs` reports its end.
 //!
-//! A newer run with our own name hides us from all peers. It is kept beside ours and reported, so that the node can
+//! A newer run with our own name hides us from all peers. It is kept beside ours and reported, so that the caller can
 //! react.
 //!
 //! Invariants: nothing is sent to anybody but neighbours; at most one pass per [`DEBOUNCE`], and one
@@ -38,7 +38,7 @@ pub const TICK: Duration = Duration::from_secs(1);
 /// Ticks between two checksums to the same neighbour.
 const ROUND: usize = 5;
 
-/// An action or notification for the node.
+/// An action or notification for the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// Send this to a neighbour; gossip recovers from lost messages.

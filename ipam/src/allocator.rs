@@ -1,4 +1,4 @@
-//! The allocator of one pool as the node sees it: calls in, events out.
+//! The allocator of one pool as the caller sees it: calls in, events out.
 //!
 //! Each call stores its input and then runs [`Allocator::work`], which does everything that has become
 //! possible: make a ring, settle addresses, answer requests, ask other peers, open barriers. So things always
@@ -293,7 +293,7 @@ impl Allocator {
         self.work(now);
     }
 
-    /// What the node has to do next.
+    /// What the caller has to do next.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.out.events.pop_front()
     }

@@ -35,7 +35,7 @@ pub struct Config {
     pub uptime: Duration,
 }
 
-/// What the node has to do, in the order of the events.
+/// What the caller has to do, in the order of the events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(
     clippy::large_enum_variant,

@@ -371,7 +371,7 @@ impl Pools {
             .for_each(|a| a.handle_timeout(now));
     }
 
-    /// What the node has to do next.
+    /// What the caller has to do next.
     pub fn poll_event(&mut self) -> Option<Event> {
         loop {
             let mut all = self.allocators.iter_mut();

@@ -1,4 +1,4 @@
-//! The events that the [`crate::Router`] emits for the node.
+//! The events that the [`crate::Router`] emits for the caller.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -10,7 +10,7 @@ use weft_wire::packet::ReceiverIndex;
 use crate::ConnId;
 use crate::{Datapath, Target};
 
-/// An action or notification for the node, from [`crate::Router::poll_event`].
+/// An action or notification for the caller, from [`crate::Router::poll_event`].
 ///
 /// Over the life of one connection they come in this order, those in brackets any number of times:
 ///
@@ -189,7 +189,7 @@ pub enum Event {
     },
 }
 
-/// A fast datapath action for the node, concerning one peer.
+/// A fast datapath action for the caller, concerning one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FastDatapathEvent {
     /// Admit frames from the peer's kernel at this address, before handling the next event.

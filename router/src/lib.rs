@@ -2,7 +2,7 @@
 //!
 //! The control side is one state machine, [`Router`]. It keeps a control connection to each neighbour (TCP, Noise
 //! inside), agrees with it on the keys that seal frames, probes over UDP whether frames get through, and dials targets
-//! and discovered peers. It opens no socket and reads no clock: the node tells it what happened and does what it asks
+//! and discovered peers. It opens no socket and reads no clock: the caller tells it what happened and does what it asks
 //! for. It has four kinds of method:
 //!
 //! * `handle_*`: something happened. Takes what and when; never fails, never blocks.

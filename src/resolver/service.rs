@@ -125,7 +125,7 @@ impl Service {
         origin: &Origin,
         mut place: Place,
     ) -> Option<Vec<u8>> {
-        // The node lets a client wait for a few seconds at most.
+        // The daemon lets a client wait for a few seconds at most.
         loop {
             match self.answer(query, transport, place.client(), origin) {
                 Answer::Reply { bytes, .. } => return Some(bytes),

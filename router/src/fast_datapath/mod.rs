@@ -79,7 +79,7 @@ impl DatapathStatus {
 #[derive(Debug)]
 pub(crate) struct FastDatapath {
     peer: PeerName,
-    /// The datapath last reported to the node.
+    /// The datapath last reported to the caller.
     datapath: Option<Datapath>,
     /// The address that the peer's frames are admitted from.
     admitted: Option<Ipv4Addr>,
@@ -358,7 +358,7 @@ impl FastDatapath {
         }
         let datapath = Datapath::Kernel { addr, port: *port };
         if self.held_until.take().is_some() {
-            // The node checks again what went on without the peer.
+            // The caller checks again what went on without the peer.
             self.datapath = None;
         }
         self.in_use_since.get_or_insert(now);

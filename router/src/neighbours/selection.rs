@@ -269,7 +269,7 @@ fn position(ring: usize, peer: PeerName) -> u64 {
 
 /// How long frames must flow before they are worth a connection.
 const DEMAND_DELAY: Duration = Duration::from_secs(3);
-/// A gap this long, a few intervals of the node's traffic check, restarts that delay.
+/// A gap this long, a few intervals of the caller's traffic check, restarts that delay.
 const DEMAND_GAP: Duration = Duration::from_millis(1600);
 /// After this long without frames the connection is not needed any more.
 pub(crate) const DEMAND_TIMEOUT: Duration = Duration::from_secs(120);

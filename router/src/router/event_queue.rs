@@ -1,4 +1,4 @@
-//! Events for the node, in an order that bounds the data queued for neighbours.
+//! Events for the caller, in an order that bounds the data queued for neighbours.
 //!
 //! Outgoing bytes overtake incoming messages. So the reply to one message enters its stream's bounded queue before the
 //! next message is handled, and little waits here however many requests arrive at once.
@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use crate::Event;
 
-/// Events that the node has not been given yet.
+/// Events that the caller has not been given yet.
 #[derive(Debug, Default)]
 pub(super) struct EventQueue {
     /// Bytes for neighbours, and what must be in place before these arrive.

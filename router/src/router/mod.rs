@@ -6,7 +6,7 @@
 //! * `connection_budget.rs`: who is worth a connection when there are too many for all.
 //! * `establishment.rs`: a connection that is up: keys, heartbeats, readiness, time.
 //! * `teardown.rs`: how a connection ends, and who is notified.
-//! * `event_queue.rs`: the order in which events reach the node.
+//! * `event_queue.rs`: the order in which events reach the caller.
 //! * `datapaths.rs`: which peers the kernel carries frames to.
 //! * `relayed_control.rs`: control connections that go over peers in between.
 //! * `report.rs`: status reports.
@@ -102,7 +102,7 @@ pub struct Router {
 #[derive(Debug, Default)]
 struct Conns {
     last: u64,
-    /// TCP connections the node is opening.
+    /// TCP connections the caller is opening.
     dials: BTreeMap<ConnId, Origin>,
     links: LinkTable,
     /// The connection of each peer.

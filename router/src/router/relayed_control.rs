@@ -224,7 +224,7 @@ impl Router {
         }
     }
 
-    /// Reports the connection to the node. If it is relayed, we keep trying for a direct one.
+    /// Reports the connection to the caller. If it is relayed, we keep trying for a direct one.
     pub(super) fn announce(&mut self, conn: ConnId, hello: Hello, now: Instant) {
         let peer = hello.name;
         if self.conns.relays.contains(conn) {

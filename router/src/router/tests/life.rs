@@ -138,7 +138,7 @@ fn a_cut_is_noticed_within_seconds_when_frames_are_sent() {
     let conn = *net.nodes[0].router.conns.peers.values().next().unwrap();
     let cut = net.now;
     while net.established(0, 1) {
-        // As the node does it: every 500 ms.
+        // As the caller does it: every 500 ms.
         net.run(Duration::from_millis(500));
         net.nodes[0].router.handle_traffic(conn, false, net.now);
         net.work(0);
