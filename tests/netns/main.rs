@@ -50,6 +50,7 @@ mod merge;
 mod missed_hosts;
 mod nat;
 mod networks;
+mod objects;
 mod outside_names;
 mod passwords;
 mod path;

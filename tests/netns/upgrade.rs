@@ -65,3 +65,73 @@ fn upgrade_and_take_back(before: &str) {
     }
     load.ends_unharmed();
 }
+
+/// The manifest of a policy that lets only `role=client` reach `app=web`.
+const POLICY: &str = r#"{"kind": "NetworkPolicy", "metadata": {"name": "web"}, "spec": {"podSelector": {"matchLabels": {"app": "web"}}, "ingress": [{"from": [{"podSelector": {"matchLabels": {"role": "client"}}}]}]}}"#;
+/// An address of host4, which has no router: containers reach it only through the gateway.
+const OFFICE: &str = "10.9.0.1";
+
+#[test]
+fn objects_and_their_connections_outlast_an_upgrade() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("upgrade-objects", 4, 1);
+    let before = released().pop().unwrap();
+    let script = |host: &str, program: &str, script: &str| {
+        lab.ok(host, &["sh", "-ec", &script.replace("weft", program)])
+    };
+    let launch = "WEFT_PASSWORD=the-password-of-the-first-day weft launch host1 host2";
+    let hosts = ["host1", "host2", "host3"];
+    lab.ok("host4", &["ip", "addr", "add", OFFICE, "dev", "lo"]);
+    for host in hosts {
+        script(host, &before, "ip route add 10.9.0.0/16 via 198.18.0.4");
+        script(host, &before, launch);
+    }
+    script("host1", &before, "weft attach --label role=client netns:c1");
+    script("host2", &before, "weft attach --label app=web netns:c2");
+    script("host3", &before, "weft attach netns:c3");
+    let add = format!(
+        "echo '{POLICY}' | weft policy apply -
+        weft service add web --port 8080 --label app=web
+        weft gateway add office --to 10.9.0.0/16 --host host3
+        weft password add"
+    );
+    script("host1", &before, &add);
+    let _servers = [
+        lab.helper("c2", &["service-serve"]),
+        lab.helper("host4", &["world-serve", "7000"]),
+    ];
+
+    let list = "weft policy list; weft service list; weft gateway list; weft password list";
+    let objects = eventually("all hosts have both passwords", SOON, || {
+        let listed = script("host1", &before, list);
+        ensure(listed.matches("3 of 3 hosts").count() == 2, &listed).map(|()| listed)
+    });
+    let web = script("host1", &before, "weft dns-lookup web");
+    let web = format!("{}:8080", web.trim());
+    let is_served = |client: &str| {
+        let answer = lab.task(client, &["service-call", &web, "1"]).remove(0);
+        ensure(answer.starts_with("10."), answer)
+    };
+    eventually("the service answers", SOON, || is_served("c1"));
+    lab.pings("c1", OFFICE, SOON);
+    let to_service = lab.helper("c1", &["service-stay", &web]);
+    let to_office = lab.helper("c1", &["world-stay", OFFICE, "7000"]);
+
+    for (upgraded, host) in hosts.into_iter().enumerate() {
+        script(host, WEFT, &format!("weft stop; {launch}"));
+        for (n, other) in hosts.into_iter().enumerate() {
+            let program = if n <= upgraded { WEFT } else { &before };
+            eventually(&format!("{other} has all after {host}"), SOON * 2, || {
+                let listed = script(other, program, list);
+                ensure(listed == objects, format!("{listed}is not\n{objects}"))
+            });
+        }
+        eventually("the service answers", SOON, || is_served("c1"));
+        lab.pings("c1", OFFICE, SOON);
+        assert!(is_served("c3").is_err(), "the policy is gone after {host}");
+    }
+    assert_eq!(to_service.end()[1..], [""; 0], "what broke the connection");
+    assert_eq!(to_office.end(), ["alive"]);
+}

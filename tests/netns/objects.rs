@@ -1,0 +1,138 @@
+//! Commands that change the whole network, when hosts are apart or a disk is full, and commands that only try.
+
+use serde_json::json;
+
+use super::support::{Lab, Outcome, SOON, ensure, eventually, possible, run};
+
+/// A policy that selects `role=NAME` and admits nothing, or everything.
+fn policy(name: &str, is_open: bool) -> String {
+    let ingress = if is_open { json!([{}]) } else { json!([]) };
+    let spec = json!({ "podSelector": { "matchLabels": { "role": name } }, "ingress": ingress });
+    json!({ "kind": "NetworkPolicy", "metadata": { "name": name }, "spec": spec }).to_string()
+}
+
+fn apply(lab: &Lab, host: &str, manifests: &str, flags: &str) -> Outcome {
+    let command = format!("echo '{manifests}' | weft policy apply {flags} -");
+    lab.exec(host, &["sh", "-c", &command])
+}
+
+/// Waits until what a command prints on both hosts has this text, or lacks it.
+fn both_show(lab: &Lab, command: &[&str], text: &str, is_there: bool) {
+    for host in ["host1", "host2"] {
+        eventually(&format!("{host}: {text} is {is_there}"), SOON * 2, || {
+            let shown = lab.exec(host, command).printed;
+            ensure(shown.contains(text) == is_there, shown)
+        });
+    }
+}
+
+const POLICIES: &[&str] = &["weft", "policy", "list"];
+
+#[test]
+fn after_a_partition_no_change_is_lost_in_silence() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("apart", 2, 1, &[]);
+    let labelled = ["weft", "attach", "--label=role=db", "netns:c1"];
+    lab.ok("host1", &labelled);
+    for name in ["db", "old", "web"] {
+        apply(&lab, "host1", &policy(name, true), "").success();
+    }
+    both_show(&lab, POLICIES, "default/web", true);
+    run(&mut lab.lab("cut", &["host1", "host2"])).success();
+
+    apply(&lab, "host1", &policy("db", false), "").success();
+    lab.ok("host1", &["weft", "policy", "remove", "old"]);
+    apply(&lab, "host1", &policy("web", false), "").success();
+    // Configuration management repeats what is so already; a person makes another change.
+    for name in ["db", "old"] {
+        apply(&lab, "host2", &policy(name, true), "").success();
+    }
+    lab.ok("host2", &["weft", "policy", "remove", "web"]);
+    run(&mut lab.lab("mend", &["host1", "host2"])).success();
+
+    both_show(&lab, POLICIES, "default/old", false);
+    both_show(&lab, POLICIES, "default/web", false);
+    both_show(
+        &lab,
+        &["weft", "policy", "test", "c2", "c1:80"],
+        "denied",
+        true,
+    );
+    let lost = "a change of the policy default/web is lost";
+    let warnings = || lab.report("host1").warnings;
+    assert!(
+        matches!(&warnings()[..], [only] if only.starts_with(lost)),
+        "{:?}",
+        warnings()
+    );
+    apply(&lab, "host1", &policy("web", false), "").success();
+    assert_eq!(warnings(), [""; 0]);
+}
+
+#[test]
+fn a_command_that_cannot_save_its_change_makes_none() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("unsaved", 2, 1);
+    let password = "WEFT_PASSWORD=the-password-of-the-first-day";
+    let launch = format!(
+        "mkdir /run/small && mount -t tmpfs -o size=256k,mode=700 tmpfs /run/small
+        {password} weft launch --state-dir /run/small"
+    );
+    lab.ok("host1", &["sh", "-c", &launch]);
+    lab.ok("host2", &["env", password, "weft", "launch", "host1"]);
+    lab.ok("host1", &["weft", "attach", "netns:c1"]);
+    apply(&lab, "host1", &policy("db", false), "").success();
+    both_show(&lab, POLICIES, "default/db", true);
+    let all =
+        "for kind in policy service gateway password; do weft $kind list; done | cut -d' ' -f1";
+    let lists = || ["host1", "host2"].map(|host| lab.ok(host, &["sh", "-c", all]));
+    let before = lists();
+
+    lab.exec("host1", &["sh", "-c", "cat /dev/zero > /run/small/filler"]);
+    for command in [
+        &format!("echo '{}' | weft policy apply -", policy("web", false)),
+        "weft policy remove db",
+        "weft service add web --port 80 --label app=web",
+        "weft gateway add office --to 10.9.0.0/16 --host host1",
+        "weft password add",
+    ] {
+        let said = lab.exec("host1", &["sh", "-c", command]).failure(1);
+        assert!(said.contains("cannot be written"), "{command}: {said}");
+    }
+
+    // Whatever had been left behind would be saved and sent with this change.
+    lab.ok("host1", &["rm", "/run/small/filler"]);
+    apply(&lab, "host1", &policy("last", false), "").success();
+    both_show(&lab, POLICIES, "default/last", true);
+    lab.ok("host1", &["weft", "policy", "remove", "last"]);
+    both_show(&lab, POLICIES, "default/last", false);
+    assert_eq!(lists(), before);
+}
+
+#[test]
+fn a_dry_run_counts_the_containers_of_all_hosts_and_leaves_no_trace() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("dry-run", 2, 1, &[]);
+    lab.ok("host1", &["weft", "attach", "--label=role=web", "netns:c1"]);
+    lab.ok("host2", &["weft", "attach", "--label=role=db", "netns:c2"]);
+    let manifests = ["db", "web", "nobody"].map(|name| policy(name, false));
+    let tried = apply(&lab, "host1", &manifests.join("\n---\n"), "--dry-run").success();
+    let counts = tried
+        .lines()
+        .filter_map(|line| line.split("selects ").nth(1));
+    let counts: Vec<&str> = counts.map(|count| &count[..1]).collect();
+    assert_eq!(counts, ["1", "1", "0"], "{tried}");
+    for host in ["host1", "host2"] {
+        let kept = lab.ok(
+            host,
+            &["sh", "-c", "cd /var/lib/weft; cat state.json weft.log"],
+        );
+        assert!(!kept.contains("default/"), "{kept}");
+    }
+}
