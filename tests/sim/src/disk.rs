@@ -132,6 +132,10 @@ impl World {
         });
         if let Some(why) = failure {
             self.fault("write failed");
+            // The history is a file of its own, and is written first.
+            if self.chance(500) {
+                self.peers[n].disk.history = self.peers[n].up().writer.state.history.clone();
+            }
             return self.tell(n, Input::Saved(Err(why)));
         }
         let writer = &mut self.up(n).writer;

@@ -114,12 +114,13 @@ impl Change {
 
 /// The number of the change that made a revision's manifest; none for a tombstone. Hosts differ in how they spell one.
 fn change_of(revision: &Revision) -> Option<usize> {
-    let mut numbers = revision
-        .manifest
-        .as_ref()?
-        .split(|c: char| !c.is_ascii_digit());
+    revision.manifest.as_deref().map(change_in)
+}
+
+fn change_in(manifest: &str) -> usize {
+    let mut numbers = manifest.split(|c: char| !c.is_ascii_digit());
     let mark = numbers.find(|digits| digits.len() == 5).unwrap();
-    Some(mark.parse::<usize>().unwrap() - FIRST_MARK)
+    mark.parse::<usize>().unwrap() - FIRST_MARK
 }
 
 /// What the operator does.
@@ -337,6 +338,21 @@ impl World {
         if !saved.eq(objects.map(|(kind, id, since, _)| (*kind, *id, *since))) {
             return Some(format!("has other objects on its disk than {ours:?}"));
         }
+        // A host that rejoins puts the changes of its history into force.
+        let history = self.peers[a]
+            .disk
+            .history
+            .changes
+            .values()
+            .flat_map(|all| all.values());
+        let mut own = history.filter_map(|saved| {
+            Some(&self.model.changes[change_in(&saved.manifest.as_ref()?.to_string())])
+        });
+        if let Some(refused) = own.find(|change| change.outcome == Outcome::NothingChanged) {
+            return Some(format!(
+                "has a trace of a command that changed nothing in its history: {refused:?}"
+            ));
+        }
         let mut revisions = self.peers[a]
             .up()
             .revisions()
@@ -393,4 +409,26 @@ impl World {
         let has = &self.peers[a].kernel.gateways;
         (*has != should).then(|| format!("carries the gateways {has:?} instead of {should:?}"))
     }
+}
+
+#[test]
+fn a_change_that_reached_only_the_history_is_forgotten_at_the_next_start() {
+    use std::time::Duration;
+
+    let mut half_written = 0;
+    for seed in 0..10 {
+        let mut world = World::of(seed, 1);
+        world.has_objects = true;
+        world.wait_for_quiet();
+        world.peers[0].drive.full_until = Some(world.now + Duration::from_secs(1));
+        world.submit(0, Kind::Service, "s1".to_owned(), Some(Manifest::Service));
+        while world.model.changes[0].outcome == Outcome::Unknown {
+            world.run(Duration::from_micros(1));
+        }
+        assert_eq!(world.model.changes[0].outcome, Outcome::NothingChanged);
+        half_written += world.peers[0].disk.history.changes.len();
+        world.restart(0);
+        world.wait_for_quiet();
+    }
+    assert!(half_written > 0);
 }

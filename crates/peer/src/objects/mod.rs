@@ -127,8 +127,25 @@ impl Objects {
         for (kind, saved) in &state.sections.objects {
             objects.sets[*kind as usize].load(saved);
         }
+        objects.forget_uncommitted();
         objects.touch_all();
         objects
+    }
+
+    /// The history is written before the state, so after a crash it may have changes that never came into force. They
+    /// must not do so when this host rejoins. While it does, its own changes are rightly ahead of what is in force.
+    fn forget_uncommitted(&mut self) {
+        if self.has_provisional() {
+            return;
+        }
+        for set in &self.sets {
+            if let Some(own) = self.own.get_mut(set.kind.label()) {
+                own.retain(|id, own| {
+                    set.get(id)
+                        .is_some_and(|stored| stored.revision.since >= own.since)
+                });
+            }
+        }
     }
 
     fn set(&self, kind: Kind) -> &Set {
