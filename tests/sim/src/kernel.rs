@@ -15,6 +15,8 @@ use crate::world::{Delivery, World};
 
 /// How long the driver waits after a refusal.
 const RETRY: Duration = Duration::from_secs(5);
+/// Longer than a host waits before it carries a gateway, and than a reply waits.
+const STALL_MS: u64 = 10_000;
 
 /// What outlives the router, but not a loss of power.
 #[derive(Debug, Default)]
@@ -68,7 +70,12 @@ impl World {
         let done = driver.done.get(&part).copied().unwrap_or(0);
         if driver.desired.version(part) > done && !driver.busy.contains_key(&part) {
             driver.busy.insert(part, driver.desired.clone());
-            let delay = pause + self.latency(self.hosts.kernel_ms);
+            let mut delay = pause + self.latency(self.hosts.kernel_ms);
+            let is_table = matches!(part, Part::Policies | Part::GatewayRules);
+            if is_table && self.chance(self.hosts.stalls) {
+                self.fault("kernel stalled");
+                delay += self.latency(STALL_MS);
+            }
             self.later(delay, Delivery::Reconciled(n, self.peers[n].run, part));
         }
     }

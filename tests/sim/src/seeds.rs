@@ -121,6 +121,7 @@ pub(crate) const FAULTS: &[&str] = &[
     "down during a revocation",
     "electors restarted",
     "kernel refused",
+    "kernel stalled",
     "killed",
     "killed after a write",
     "killed before an effect",

@@ -72,6 +72,8 @@ pub(crate) struct Hosts {
     pub(crate) write_failures: u64,
     /// Tables that the kernel refuses.
     pub(crate) refusals: u64,
+    /// Tables that take seconds.
+    pub(crate) stalls: u64,
 }
 
 /// Something that will happen.
@@ -150,12 +152,18 @@ impl World {
             kernel_ms: [0, 50, 500][self.pick(3)],
             write_failures: self.random(2) * 50,
             refusals: self.random(2) * 50,
+            stalls: self.random(2) * 200,
         };
     }
 
     /// Disks and kernels fail no more, though they stay slow.
     pub(crate) fn mend_hosts(&mut self) {
-        (self.crashes, self.hosts.write_failures, self.hosts.refusals) = (0, 0, 0);
+        self.crashes = 0;
+        (
+            self.hosts.write_failures,
+            self.hosts.refusals,
+            self.hosts.stalls,
+        ) = (0, 0, 0);
     }
 
     /// A host whose disk is a copy of that one's.
