@@ -53,7 +53,7 @@ impl Gateway {
             *to = to.subnet();
         }
         let inner = spec.inner.ok_or(GatewayError::NoInner)?;
-        if let Some(to) = { spec.to.iter() }.find(|to| inner.subnet().contains(to.addr())) {
+        if let Some(to) = spec.to.iter().find(|to| inner.subnet().contains(to.addr())) {
             return Err(GatewayError::Inside(*to, inner.subnet()));
         }
         Ok(Self { spec, inner })

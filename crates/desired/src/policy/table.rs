@@ -78,7 +78,9 @@ pub struct Interface {
 pub struct Builder {
     /// Names what has no short name. Its key is random, so that nobody can write two selectors that share a set.
     hasher: RandomState,
+    /// The fixed part, with what follows from these local interfaces.
     base: Table,
+    interfaces: Option<Vec<Interface>>,
     isolation: Isolation,
     /// The sets that the policies' chains look containers up in, and what they were filled from.
     members: BTreeMap<Name, Arc<Set>>,
@@ -97,6 +99,7 @@ impl Builder {
         Self {
             hasher,
             base: base::table(),
+            interfaces: None,
             isolation: Isolation::default(),
             members: BTreeMap::new(),
             containers: Vec::new(),
@@ -113,10 +116,16 @@ impl Builder {
         }
         self.isolation.update(rules, &self.hasher);
         self.update_members(rules);
+        let interfaces = &rules.host.interfaces;
+        if self.interfaces.as_ref() != Some(interfaces) {
+            self.base = base::table();
+            spoofing::add_own(&mut self.base, interfaces, &self.hasher);
+            self.interfaces = Some(interfaces.clone());
+        }
 
         let mut table = self.base.clone();
         base::add_host_addresses(&mut table, &rules.host.addresses);
-        spoofing::add_sets(&mut table, rules, &self.hasher);
+        spoofing::add_registered(&mut table, rules);
         self.isolation.add_to(&mut table);
         table.sets.extend(self.members.clone());
         Some(Arc::new(table))

@@ -48,10 +48,11 @@ impl Builder {
     /// The table for these inputs; none without services. One that equals the last keeps its allocation, which spares
     /// every container a comparison.
     pub fn build(&mut self, rules: &ServiceRules) -> Option<Arc<Table>> {
-        self.update(rules);
-        let table = (!self.compiled.is_empty()).then(|| Arc::new(self.assemble()));
-        if self.table != table {
-            self.table = table;
+        if self.update(rules) {
+            let table = (!self.compiled.is_empty()).then(|| Arc::new(self.assemble()));
+            if self.table != table {
+                self.table = table;
+            }
         }
         self.table.clone()
     }
@@ -89,11 +90,13 @@ impl Builder {
         table
     }
 
-    /// Compiles the services that are new, and those that a changed container serves or served.
-    fn update(&mut self, rules: &ServiceRules) {
+    /// Compiles the services that are new, and those that a changed container serves or served. Returns whether there
+    /// were any, or any service is gone.
+    fn update(&mut self, rules: &ServiceRules) -> bool {
         let mut touched = changed(&self.reached, &rules.reached);
         touched.extend(changed(&self.lost, &rules.lost));
         let mut old = mem::take(&mut self.compiled);
+        let mut has_changed = false;
         for service in &rules.services {
             let is_candidate = |container: &Arc<Container>| {
                 let labels = container.labels.as_ref();
@@ -107,11 +110,15 @@ impl Builder {
             let (name, compiled) = old
                 .remove_entry(&service.spec().name)
                 .filter(|(_, old)| old.service == *service && !touched.iter().any(is_candidate))
-                .unwrap_or_else(|| (service.spec().name.clone(), Compiled::new(service, rules)));
+                .unwrap_or_else(|| {
+                    has_changed = true;
+                    (service.spec().name.clone(), Compiled::new(service, rules))
+                });
             self.compiled.insert(name, compiled);
         }
         self.reached.clone_from(&rules.reached);
         self.lost.clone_from(&rules.lost);
+        has_changed || !old.is_empty()
     }
 }
 

@@ -131,15 +131,16 @@ impl Isolation {
 
     /// The policies that isolate a container in a direction; none if it is not isolated. While its labels are unknown,
     /// any policy isolates it and none allows it anything.
-    fn isolating<'a>(&'a self, local: &'a Local, direction: Direction) -> Option<Vec<&'a Label>> {
+    fn isolating(&self, local: &Local, direction: Direction) -> Option<Vec<Label>> {
         let isolates = |policy: &Arc<Policy>| policy.restricts(direction);
         if local.container.labels.is_none() {
             return self.policies.iter().any(isolates).then(Vec::new);
         }
-        let labels: Vec<&Label> = local
+        let labels: Vec<Label> = local
             .policies
             .iter()
             .filter(|label| self.labelled.get(*label).is_some_and(isolates))
+            .cloned()
             .collect();
         (!labels.is_empty()).then_some(labels)
     }
@@ -147,7 +148,7 @@ impl Isolation {
     /// Leads each isolated port to the chains of its policies, and keeps only the policies that some port needs.
     fn link(&mut self, hasher: &RandomState) {
         // Containers with the same policies share a chain.
-        let mut groups: BTreeMap<(Direction, Option<Vec<&Label>>), Vec<&String>> = BTreeMap::new();
+        let mut groups: BTreeMap<_, Vec<&String>> = BTreeMap::new();
         let (mut isolated, mut isolated_egress) = (Vec::new(), Vec::new());
         for (port, local) in &self.local {
             let [ingress, egress] =
@@ -166,19 +167,9 @@ impl Isolation {
                 .or_default()
                 .push(port);
         }
-        let groups: Vec<(Direction, Option<Vec<Label>>, Vec<&String>)> = groups
-            .into_iter()
-            .map(|((direction, labels), ports)| {
-                (
-                    direction,
-                    labels.map(|labels| labels.into_iter().cloned().collect()),
-                    ports,
-                )
-            })
-            .collect();
 
         let mut compiled = mem::take(&mut self.allowed);
-        for (direction, labels, _) in &groups {
+        for (direction, labels) in groups.keys() {
             for (label, policy) in labels
                 .iter()
                 .flatten()
@@ -205,9 +196,9 @@ impl Isolation {
 
         for way in Way::ALL {
             let mut map = Set::map([Type::Ifname], Type::Verdict);
-            for (_, labels, ports) in groups
+            for ((_, labels), ports) in groups
                 .iter()
-                .filter(|(direction, ..)| *direction == way.direction)
+                .filter(|((direction, _), _)| *direction == way.direction)
             {
                 let mut target = way.pass();
                 if let Some(labels) = labels {

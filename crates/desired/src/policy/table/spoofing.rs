@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::base::{Rules, drop_counters, types};
-use super::versioned;
+use super::{Interface, versioned};
 use crate::PolicyRules;
 use crate::nft::Field::{
     self, ArpSaddrEther, ArpSaddrIp, Daddr, EtherDaddr, EtherSaddr, EtherType, Icmpv6Type, Iifname,
@@ -124,14 +124,13 @@ const fn routed(ip: Ip) -> [Field; 3] {
     [Priority, Saddr(ip), Daddr(ip)]
 }
 
-/// Adds who has which MACs and addresses.
-pub(super) fn add_sets(table: &mut Table, rules: &PolicyRules, hasher: &RandomState) {
-    let host = &rules.host;
+/// Adds which MACs and addresses each local container may send from.
+pub(super) fn add_own(table: &mut Table, interfaces: &[Interface], hasher: &RandomState) {
     let mut numbers = Set::map([Type::Ifname], Type::Classid);
     let mut own_macs = Set::new([Type::Ifname, Type::Mac]);
     // Linux sends from any of its addresses through any of its interfaces.
     let mut addresses: BTreeMap<&str, Vec<IpAddr>> = BTreeMap::new();
-    for interface in &host.interfaces {
+    for interface in interfaces {
         let port = &interface.port;
         // It is kept in a frame's priority for a moment; being odd, it is never taken for a stamp.
         let number = hasher.hash_one(&interface.container) as u32 | 1;
@@ -142,54 +141,39 @@ pub(super) fn add_sets(table: &mut Table, rules: &PolicyRules, hasher: &RandomSt
     }
     table.add_set(CONTAINER, numbers);
     table.add_set(OWN_MAC, own_macs);
-
-    let local_macs = host.interfaces.iter().map(|interface| interface.mac);
-    let macs = host.known_macs.iter().copied().chain(local_macs);
-    table.add_set(REGISTERED_MAC, Set::new([Type::Mac]).with_keys(macs));
-
     for ip in Ip::ALL {
-        let is_of_version = |addr: &&IpAddr| Ip::of(**addr) == ip;
         let mut own = Set::new([Type::Ifname, Type::Addr(ip)]);
-        for interface in &host.interfaces {
-            let of_container = addresses.get(interface.container.as_str());
-            for addr in of_container.into_iter().flatten().filter(is_of_version) {
+        for interface in interfaces {
+            let of_container = addresses
+                .get(interface.container.as_str())
+                .into_iter()
+                .flatten();
+            for addr in of_container.filter(|addr| Ip::of(**addr) == ip) {
                 own.insert([(&interface.port).into(), (*addr).into()]);
             }
         }
         table.add_set(versioned(OWN, ip), own);
-
-        // The MAC table lacks contested addresses, and those of hosts that do not publish their MACs.
-        let published = rules.containers.iter().flat_map(|one| &one.addresses);
-        let registered = published
-            .chain(&host.known_addresses)
-            .chain(addresses.values().flatten())
-            .filter(is_of_version);
-        let registered: BTreeSet<IpAddr> = registered.copied().collect();
-        if ip == Ip::V6 {
-            add_targets(table, rules, &addresses, &registered);
-        }
-        let registered = Set::new([Type::Addr(ip)]).with_keys(registered);
-        table.add_set(versioned(REGISTERED, ip), registered);
     }
+    add_own_targets(table, interfaces, &addresses);
 }
 
-/// Adds the chains that check the target of a neighbour advertisement, given the addresses of each local container.
+/// Adds the chains that pass a container's neighbour advertisements for its own addresses.
 ///
-/// They repeat what the sets hold, because `nft` cannot load a saved rule that looks [`NdTarget`] up in a named set.
-fn add_targets(
+/// They and [`REGISTERED_TARGETS`] repeat what the sets hold, because `nft` cannot load a saved rule that looks
+/// [`NdTarget`] up in a named set.
+fn add_own_targets(
     table: &mut Table,
-    rules: &PolicyRules,
+    interfaces: &[Interface],
     addresses: &BTreeMap<&str, Vec<IpAddr>>,
-    registered: &BTreeSet<IpAddr>,
 ) {
     let otherwise = Rule::new().goto(REGISTERED_TARGETS);
     let mut ports = Set::map([Type::Ifname], Type::Verdict);
-    for interface in &rules.host.interfaces {
+    for interface in interfaces {
         let own = addresses
             .get(interface.container.as_str())
             .into_iter()
-            .flatten();
-        let own = own.filter(|addr| addr.is_ipv6());
+            .flatten()
+            .filter(|addr| addr.is_ipv6());
         let mut chain = Chain::new(own.map(|addr| Rule::new().eq(NdTarget, *addr).ret()));
         if !chain.rules.is_empty() {
             chain.rules.push(otherwise.clone());
@@ -204,11 +188,32 @@ fn add_targets(
     table.add_set(OWN_TARGETS, ports);
     let by_port = Rule::new().vmap(Iifname, Map::named(OWN_TARGETS));
     table.add_chain(CHECK_TARGET, Chain::new([by_port, otherwise]));
-    let spoofed = Rule::new()
-        .one_of(NdTarget, registered.iter().copied())
-        .goto("spoofed");
-    table.add_chain(
-        REGISTERED_TARGETS,
-        Chain::new((!registered.is_empty()).then_some(spoofed)),
-    );
+}
+
+/// Adds the MACs and addresses of all containers.
+pub(super) fn add_registered(table: &mut Table, rules: &PolicyRules) {
+    let host = &rules.host;
+    let local_macs = host.interfaces.iter().map(|interface| interface.mac);
+    let macs = host.known_macs.iter().copied().chain(local_macs);
+    table.add_set(REGISTERED_MAC, Set::new([Type::Mac]).with_keys(macs));
+
+    // The MAC table lacks contested addresses, and those of hosts that do not publish their MACs.
+    let published = rules.containers.iter().flat_map(|one| &one.addresses);
+    let local = host.interfaces.iter().flat_map(|one| &one.addresses);
+    let all: BTreeSet<IpAddr> = published
+        .chain(local)
+        .chain(&host.known_addresses)
+        .copied()
+        .collect();
+    for ip in Ip::ALL {
+        let registered = all.iter().copied().filter(|addr| Ip::of(*addr) == ip);
+        table.add_set(
+            versioned(REGISTERED, ip),
+            Set::new([Type::Addr(ip)]).with_keys(registered),
+        );
+    }
+    let targets: Vec<IpAddr> = all.into_iter().filter(IpAddr::is_ipv6).collect();
+    let spoofed =
+        (!targets.is_empty()).then(|| Rule::new().one_of(NdTarget, targets).goto("spoofed"));
+    table.add_chain(REGISTERED_TARGETS, Chain::new(spoofed));
 }

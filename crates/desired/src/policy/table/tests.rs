@@ -74,7 +74,11 @@ fn cost(before: &Table, after: &Table) -> (usize, usize) {
         Change::AddElements(_, _, elements) => (0, elements.len()),
         Change::DeleteElements(_, _, keys) => (0, keys.len()),
         Change::AddRules(_, rules) => (rules.len(), 0),
-        _ => (1, 0),
+        Change::FlushChain(_)
+        | Change::DeleteSet(..)
+        | Change::DeleteChain(..)
+        | Change::AddChain(..)
+        | Change::AddSet(..) => (1, 0),
     };
     let changes = diff(before, after);
     changes
@@ -215,6 +219,10 @@ impl Frame<'_> {
         }
     }
 
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "a policy's chains have no other steps"
+    )]
     fn run(&self, table: &Table, rule: &Rule) -> Option<bool> {
         for step in &rule.steps {
             let matches = match step {
