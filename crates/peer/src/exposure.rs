@@ -16,15 +16,17 @@ use crate::state::{ExposedState, Sections};
 /// The exposed addresses.
 #[derive(Debug, Default)]
 pub(crate) struct Exposure {
-    addresses: BTreeMap<Cidr, Options>,
+    /// An address has one prefix.
+    addresses: BTreeMap<IpAddr, Options>,
     /// What to go back to if the kernel refuses a command.
-    undo: BTreeMap<Ticket, (Cidr, Option<Options>)>,
+    undo: BTreeMap<Ticket, (IpAddr, Option<Options>)>,
     /// The addresses with which the bridge is registered as the host's interface.
     registered: Option<Vec<IpAddr>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Options {
+    cidr: Cidr,
     masquerade: bool,
     /// Whether containers have it as their way to the outside.
     gateway: bool,
@@ -33,13 +35,12 @@ struct Options {
 impl Exposure {
     pub(crate) fn new(state: &Sections) -> Self {
         let restore = |saved: &ExposedState| {
-            Some((
-                saved.cidr.parse().ok()?,
-                Options {
-                    masquerade: saved.masquerade,
-                    gateway: saved.gateway,
-                },
-            ))
+            let options = Options {
+                cidr: saved.cidr.parse().ok()?,
+                masquerade: saved.masquerade,
+                gateway: saved.gateway,
+            };
+            Some((options.cidr.addr(), options))
         };
         Self {
             addresses: state.exposed.iter().filter_map(restore).collect(),
@@ -48,45 +49,41 @@ impl Exposure {
     }
 
     pub(crate) fn save(&self, state: &mut Sections) {
-        let saved = |(
-            cidr,
-            &Options {
-                masquerade,
-                gateway,
-            },
-        ): (&Cidr, _)| ExposedState {
-            cidr: cidr.to_string(),
-            masquerade,
-            gateway,
+        let saved = |options: &Options| ExposedState {
+            cidr: options.cidr.to_string(),
+            masquerade: options.masquerade,
+            gateway: options.gateway,
         };
-        state.exposed = self.addresses.iter().map(saved).collect();
+        state.exposed = self.addresses.values().map(saved).collect();
     }
 
     pub(crate) fn expose(&mut self, ticket: Ticket, request: &api::Expose) {
-        let before = self.addresses.get(&request.cidr).copied();
+        let addr = request.cidr.addr();
+        let before = self.addresses.get(&addr).copied();
         let options = Options {
+            cidr: request.cidr,
             masquerade: request.masquerade,
             // The containers that use it as their gateway are still there.
             gateway: request.gateway || before.is_some_and(|before| before.gateway),
         };
         if before != Some(options) {
-            self.addresses.insert(request.cidr, options);
-            self.undo.insert(ticket, (request.cidr, before));
+            self.addresses.insert(addr, options);
+            self.undo.insert(ticket, (addr, before));
         }
     }
 
     pub(crate) fn hide(&mut self, cidr: Cidr) {
-        self.addresses.remove(&cidr);
+        self.addresses.remove(&cidr.addr());
     }
 
     /// A command has ended; returns whether it was one that had to be undone.
     pub(crate) fn finish(&mut self, ticket: Ticket, has_failed: bool) -> bool {
-        let Some((cidr, before)) = self.undo.remove(&ticket).filter(|_| has_failed) else {
+        let Some((addr, before)) = self.undo.remove(&ticket).filter(|_| has_failed) else {
             return false;
         };
         match before {
-            Some(before) => self.addresses.insert(cidr, before),
-            None => self.addresses.remove(&cidr),
+            Some(before) => self.addresses.insert(addr, before),
+            None => self.addresses.remove(&addr),
         };
         true
     }
@@ -96,25 +93,25 @@ impl Exposure {
     }
 
     pub(crate) fn cidrs(&self) -> BTreeSet<Cidr> {
-        self.addresses.keys().copied().collect()
+        self.addresses
+            .values()
+            .map(|options| options.cidr)
+            .collect()
     }
 
     /// The addresses that containers use as their gateway.
     pub(crate) fn gateways(&self) -> impl Iterator<Item = Cidr> {
         self.addresses
-            .iter()
-            .filter(|(_, options)| options.gateway)
-            .map(|(cidr, _)| *cidr)
+            .values()
+            .filter(|options| options.gateway)
+            .map(|options| options.cidr)
     }
 
     pub(crate) fn masqueraded(&self) -> Vec<Masqueraded> {
-        let masqueraded = self
-            .addresses
-            .iter()
-            .filter(|(_, options)| options.masquerade);
+        let masqueraded = self.addresses.values().filter(|options| options.masquerade);
         masqueraded
-            .map(|(cidr, options)| Masqueraded {
-                cidr: *cidr,
+            .map(|options| Masqueraded {
+                cidr: options.cidr,
                 is_gateway: options.gateway,
             })
             .collect()
@@ -126,7 +123,7 @@ impl Exposure {
         let addresses = self
             .addresses
             .keys()
-            .map(|cidr| cidr.addr())
+            .copied()
             .take(api::Bind::MAX_ADDRESSES);
         let wanted = (is_gateway || self.is_exposed()).then(|| addresses.collect::<Vec<_>>());
         if wanted == self.registered {

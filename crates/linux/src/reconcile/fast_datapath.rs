@@ -24,7 +24,7 @@ use weft_wire::Network;
 use weft_wire::fast_datapath::PROBE_ETHERTYPE;
 
 use super::driver::{Outcome, Pace, Reconcile, Reports};
-use super::{KernelConfig, publish};
+use super::{Context, publish};
 use crate::nftables::{self, Synced, TableWriter};
 use crate::notices::Notices;
 use crate::packet::PacketReceiver;
@@ -115,9 +115,11 @@ impl Reconcile for FastDatapath {
 
 impl FastDatapath {
     pub(super) fn new(
-        config: &KernelConfig,
-        netlink: Netlink,
-        reports: Reports,
+        Context {
+            config,
+            netlink,
+            reports,
+        }: Context,
         published: watch::Sender<Versioned<Option<Device>>>,
     ) -> Self {
         Self {

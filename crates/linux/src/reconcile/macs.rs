@@ -18,6 +18,7 @@ use tracing::debug;
 use weft_desired::{Placement, Report, Versioned};
 use weft_wire::{MacAddr, NetworkKey};
 
+use super::Context;
 use super::driver::{Outcome, Pace, Reconcile, Reports};
 use super::fast_datapath::{Device, INHERITED_LIFETIME};
 use super::links::Switches;
@@ -157,12 +158,13 @@ impl Reconcile for Macs {
 }
 
 impl Macs {
-    /// `devices` follows the VXLAN of this name.
     pub(super) fn new(
-        netlink: Netlink,
-        reports: Reports,
+        Context {
+            config,
+            netlink,
+            reports,
+        }: Context,
         queue: Arc<FdbQueue>,
-        name: String,
         devices: watch::Receiver<Versioned<Option<Device>>>,
     ) -> Self {
         Self {
@@ -175,7 +177,7 @@ impl Macs {
             leftovers: BTreeMap::new(),
             next_check: Instant::now(),
             vxlan: Vxlan {
-                name,
+                name: config.vxlan.clone(),
                 devices,
                 device: Versioned::default(),
                 placed: BTreeSet::new(),

@@ -56,7 +56,7 @@ use gateways::Gateways;
 use links::{Links, Switch, Switches};
 use macs::{FdbQueue, Macs};
 use ranges::Ranges;
-use tables::HostTable;
+use tables::{HostTable, Rules};
 
 /// What is fixed while the router runs.
 #[derive(Debug, Clone)]
@@ -117,6 +117,14 @@ pub enum StartError {
     Thread(io::Error),
 }
 
+/// What each part is made with.
+struct Context {
+    config: Arc<KernelConfig>,
+    /// A socket of its own.
+    netlink: Netlink,
+    reports: Reports,
+}
+
 /// The TAPs of the networks beside the default one.
 type Taps = BTreeMap<NetworkKey, Arc<Tap>>;
 
@@ -125,13 +133,16 @@ type Feed = Box<dyn Fn(&Desired) + Send + Sync>;
 
 /// The driver. Dropping it ends its threads and leaves the kernel as it is.
 pub struct Kernel {
+    config: Arc<KernelConfig>,
     netlink: Netlink,
     reports: Reports,
     feeds: Vec<Feed>,
     queue: Arc<FdbQueue>,
     taps: watch::Receiver<Taps>,
-    /// Asks for the removal of the VXLAN, with a sender that is dropped when that is done.
-    stop: oneshot::Sender<oneshot::Sender<()>>,
+    /// Asks for the removal of the VXLAN.
+    stop: oneshot::Sender<()>,
+    /// Each thread holds a receiver.
+    running: watch::Sender<()>,
 }
 
 impl std::fmt::Debug for Kernel {
@@ -173,111 +184,124 @@ impl Kernel {
         let (publish_taps, taps) = watch::channel(Taps::new());
         let (publish_switches, switches) = watch::channel(Versioned::<Switches>::default());
         let (publish_device, device) = watch::channel(Versioned::default());
-        let (stop, stopped) = oneshot::channel::<oneshot::Sender<()>>();
+        let (stop, stopped) = oneshot::channel();
         let mut kernel = Self {
+            config,
             netlink,
             reports,
             feeds: Vec::new(),
             queue: Arc::default(),
             taps,
             stop,
+            running: watch::Sender::new(()),
         };
-
-        let (shared, ranges) = (config.clone(), kernel.feed(|all| &all.ranges));
+        let (ranges, bridges) = (kernel.feed(|all| &all.ranges), switches.clone());
+        let links = |context| Links::new(context, ranges, publish_switches, publish_taps);
+        let containers = |context| Containers::new(context, bridges);
         kernel
-            .start_part(
-                Part::Links,
-                |all| &all.links,
-                |netlink, reports| {
-                    Links::new(
-                        shared,
-                        netlink,
-                        reports,
-                        ranges,
-                        publish_switches,
-                        publish_taps,
-                    )
-                },
-            )
-            .await?;
-        let (shared, bridges) = (config.clone(), switches.clone());
-        kernel
-            .start_part(
-                Part::Containers,
-                |all| &all.containers,
-                |netlink, reports| Containers::new(shared, netlink, reports, bridges),
-            )
-            .await?;
-        let bridge = config.links.bridge.clone();
-        kernel
-            .start_part(
-                Part::Gateways,
-                |all| &all.gateways,
-                |netlink, reports| Gateways::new(netlink, reports, bridge),
-            )
-            .await?;
-        let bridge = config.links.bridge.clone();
-        kernel
-            .start_part(
-                Part::Ranges,
-                |all| &all.ranges,
-                |netlink, _| Ranges { netlink, bridge },
-            )
+            .start_part(Part::Links, |all| &all.links, links)
             .await?;
         kernel
-            .start_part(Part::Filter, |all| &all.filter, |_, _| Filter::new())
+            .start_part(Part::Containers, |all| &all.containers, containers)
             .await?;
         kernel
-            .start_part(Part::Policies, |all| &all.policies, |_, _| HostTable::new())
+            .start_part(Part::Gateways, |all| &all.gateways, Gateways::new)
             .await?;
         kernel
-            .start_part(Part::Services, |all| &all.services, |_, _| HostTable::new())
+            .start_part(Part::Ranges, |all| &all.ranges, Ranges)
             .await?;
         kernel
-            .start_part(
-                Part::GatewayRules,
-                |all| &all.gateway_rules,
-                |_, _| HostTable::new(),
-            )
+            .start_part(Part::Filter, |all| &all.filter, |_| Filter::new())
+            .await?;
+        kernel
+            .start_table(Part::Policies, |all| &all.policies)
+            .await?;
+        kernel
+            .start_table(Part::Services, |all| &all.services)
+            .await?;
+        kernel
+            .start_table(Part::GatewayRules, |all| &all.gateway_rules)
             .await?;
 
-        let (reports, queue, vxlan) = (
-            kernel.reports.clone(),
-            kernel.queue.clone(),
-            config.vxlan.clone(),
-        );
-        spawn("Macs", async move |netlink| {
-            let mut macs = Macs::new(netlink, reports.clone(), queue, vxlan, device);
+        let queue = kernel.queue.clone();
+        let macs = async move |context: Context| {
+            let reports = context.reports.clone();
+            let mut macs = Macs::new(context, queue, device);
             drive(&mut macs, switches, None, &reports).await;
-        })
-        .await?;
-        let (reports, specs) = (
-            kernel.reports.clone(),
-            kernel.feed(|all| &all.fast_datapath),
-        );
-        spawn("FastDatapath", async move |netlink| {
-            let mut part = FastDatapath::new(&config, netlink, reports.clone(), publish_device);
-            tokio::select! {
-                Ok(_done) = stopped => part.close().await,
-                () = drive(&mut part, specs, Some(Part::FastDatapath), &reports) => {}
+        };
+        kernel.spawn("Macs", macs).await?;
+        let specs = kernel.feed(|all| &all.fast_datapath);
+        let fast_datapath = async move |context: Context| {
+            let reports = context.reports.clone();
+            let mut part = FastDatapath::new(context, publish_device);
+            drive(&mut part, specs, Some(Part::FastDatapath), &reports).await;
+            if stopped.await.is_ok() {
+                part.close().await;
             }
-        })
-        .await?;
+        };
+        kernel.spawn("FastDatapath", fast_datapath).await?;
         Ok(kernel)
+    }
+
+    async fn start_table<R: Rules + Default + Send + Sync + 'static>(
+        &mut self,
+        part: Part,
+        field: fn(&Desired) -> &Versioned<R>,
+    ) -> Result<(), StartError> {
+        self.start_part(part, field, |_| HostTable::new()).await
     }
 
     async fn start_part<R: Reconcile<Spec: Default + Send + Sync + 'static>>(
         &mut self,
         part: Part,
         field: fn(&Desired) -> &Versioned<R::Spec>,
-        make: impl FnOnce(Netlink, Reports) -> R + Send + 'static,
+        make: impl FnOnce(Context) -> R + Send + 'static,
     ) -> Result<(), StartError> {
-        let (specs, reports) = (self.feed(field), self.reports.clone());
-        let run = async move |netlink| {
-            let mut reconciler = make(netlink, reports.clone());
-            drive(&mut reconciler, specs, Some(part), &reports).await;
+        let mut specs = self.feed(field);
+        let run = async move |context: Context| {
+            // A part that is never needed subscribes to nothing.
+            if specs.changed().await.is_ok() {
+                let reports = context.reports.clone();
+                drive(&mut make(context), specs, Some(part), &reports).await;
+            }
         };
-        spawn(&format!("{part:?}"), run).await
+        self.spawn(&format!("{part:?}"), run).await
+    }
+
+    /// Runs something on a thread of its own, which is in the caller's network namespace.
+    async fn spawn(
+        &self,
+        name: &str,
+        run: impl AsyncFnOnce(Context) + Send + 'static,
+    ) -> Result<(), StartError> {
+        let (config, reports) = (self.config.clone(), self.reports.clone());
+        let running = self.running.subscribe();
+        let (started, failure) = oneshot::channel();
+        let thread = thread::Builder::new().name(format!("weft-{}", name.to_lowercase()));
+        let spawned = thread.spawn(move || {
+            let _running = running;
+            let prepare = || {
+                let runtime = executor::new().map_err(StartError::Thread)?;
+                let netlink = runtime.block_on(async { Netlink::new() })?;
+                Ok((
+                    runtime,
+                    Context {
+                        config,
+                        netlink,
+                        reports,
+                    },
+                ))
+            };
+            match prepare() {
+                Ok((runtime, context)) => {
+                    drop(started);
+                    runtime.block_on(run(context));
+                }
+                Err(error) => drop(started.send(error)),
+            }
+        });
+        spawned.map_err(StartError::Thread)?;
+        failure.await.map_or(Ok(()), Err)
     }
 
     /// The versions of a field, as [`Self::set`] passes them on.
@@ -327,11 +351,16 @@ impl Kernel {
         self.netlink.clone()
     }
 
-    /// Removes the VXLAN and its guard. Everything else stays for the next run.
+    /// Removes the VXLAN and its guard; everything else stays for the next run. Waits for the parts to end, so that no
+    /// firewall tool writes a rule after `weft reset` has removed them.
     pub async fn stop(self) {
-        let (done, closed) = oneshot::channel();
-        if self.stop.send(done).is_ok() && timeout(STOP_TIMEOUT, closed).await.is_err() {
-            warn!("the kernel is slow: the VXLAN and its firewall rules are not removed yet");
+        // An error means that the part has ended already.
+        let _ = self.stop.send(());
+        drop(self.feeds);
+        if timeout(STOP_TIMEOUT, self.running.closed()).await.is_err() {
+            warn!(
+                "the kernel or a firewall tool is slow: a change of links or rules may be unfinished"
+            );
         }
     }
 }
@@ -366,31 +395,6 @@ fn publish<T: PartialEq>(to: &watch::Sender<Versioned<T>>, value: T) {
     });
 }
 
-/// Runs something on a thread of its own, with a netlink socket. The thread is in the caller's network namespace.
-async fn spawn(
-    name: &str,
-    run: impl AsyncFnOnce(Netlink) + Send + 'static,
-) -> Result<(), StartError> {
-    let (started, result) = oneshot::channel();
-    let thread = thread::Builder::new().name(format!("weft-{}", name.to_lowercase()));
-    let spawned = thread.spawn(move || {
-        let prepare = || {
-            let runtime = executor::new().map_err(StartError::Thread)?;
-            let netlink = runtime.block_on(async { Netlink::new() })?;
-            Ok((runtime, netlink))
-        };
-        match prepare() {
-            Ok((runtime, netlink)) => {
-                drop(started);
-                runtime.block_on(run(netlink));
-            }
-            Err(error) => drop(started.send(error)),
-        }
-    });
-    spawned.map_err(StartError::Thread)?;
-    result.await.map_or(Ok(()), Err)
-}
-
 /// The driver's tables on the host, but for the interlock, which ends with the router.
 const TABLES: [TableId; 6] = [
     vxlan_guard::TABLE,
@@ -402,7 +406,8 @@ const TABLES: [TableId; 6] = [
 ];
 /// The most reports that wait to be read.
 const MAX_REPORTS: usize = 256;
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a stopping router waits for the parts: less than its successor waits for the lock.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests;

@@ -9,26 +9,25 @@ use tracing::debug;
 use weft_api::Cidr;
 use weft_desired::Versioned;
 
+use super::Context;
 use super::driver::{Outcome, Pace, Reconcile};
-use crate::Netlink;
 use crate::overlap::overlapping_routes;
 
 /// The part for weft's ranges.
-pub(super) struct Ranges {
-    pub(super) netlink: Netlink,
-    /// Routes through this bridge are weft's own.
-    pub(super) bridge: String,
-}
+pub(super) struct Ranges(pub(super) Context);
 
 impl Reconcile for Ranges {
     type Spec = Vec<Cidr>;
     const PACE: Pace = Pace::every(Duration::from_secs(15));
 
     async fn reconcile(&mut self, ranges: &Versioned<Vec<Cidr>>) -> Outcome {
+        let Context {
+            config, netlink, ..
+        } = &self.0;
         let (begun, mut overlaps) = (Instant::now(), Vec::new());
         for range in ranges.iter() {
             let pool = (range.addr(), range.prefix());
-            match overlapping_routes(&self.netlink, pool, &self.bridge).await {
+            match overlapping_routes(netlink, pool, &config.links.bridge).await {
                 Ok(routes) => overlaps.extend(routes.into_iter().map(|route| {
                     format!("the range {range} overlaps the host's route {route}: containers cannot reach what is behind it; choose another --ipalloc-range on all peers")
                 })),

@@ -24,10 +24,10 @@ use weft_desired::{
 };
 use weft_wire::NetworkKey;
 
-use super::KernelConfig;
 use super::driver::{Outcome, Pace, Reconcile, Reports, trouble};
 use super::link_cache::LinkCache;
 use super::links::Switches;
+use super::{Context, KernelConfig};
 use crate::Netlink;
 use crate::fdb::{self, Known};
 use crate::gateway_routes::Routes;
@@ -127,9 +127,11 @@ impl Reconcile for Containers {
 
 impl Containers {
     pub(super) fn new(
-        config: Arc<KernelConfig>,
-        netlink: Netlink,
-        reports: Reports,
+        Context {
+            config,
+            netlink,
+            reports,
+        }: Context,
         switches: watch::Receiver<Versioned<Switches>>,
     ) -> Self {
         Self {

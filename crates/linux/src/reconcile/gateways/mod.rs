@@ -22,6 +22,7 @@ use tracing::{debug, warn};
 use weft_desired::{GatewayInstance, GatewayStatus, Report, Versioned};
 use weft_wire::resolution::announcement;
 
+use super::Context;
 use super::driver::{Outcome, Pace, Reconcile, Reports};
 use crate::bridge::allow_ipv6;
 use crate::forward::ipv4;
@@ -73,12 +74,17 @@ impl Reconcile for Gateways {
 }
 
 impl Gateways {
-    /// For the containers on this bridge.
-    pub(super) fn new(netlink: Netlink, reports: Reports, bridge: String) -> Self {
+    pub(super) fn new(
+        Context {
+            config,
+            netlink,
+            reports,
+        }: Context,
+    ) -> Self {
         Self {
             netlink,
             reports,
-            bridge,
+            bridge: config.links.bridge.clone(),
             sender: None,
             temporary: BTreeSet::new(),
             failed: BTreeMap::new(),

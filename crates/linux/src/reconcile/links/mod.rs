@@ -21,7 +21,7 @@ use weft_desired::{self as desired, LinkNames, Report, Subject, Trouble, Version
 use weft_wire::NetworkKey;
 
 use super::driver::{Outcome, Pace, Reconcile, Reports, trouble};
-use super::{KernelConfig, StartError, Taps, publish};
+use super::{Context, KernelConfig, StartError, Taps, publish};
 use crate::bridge::{self, BridgeConfig};
 use crate::busy_resources::retry_while_busy;
 use crate::overlap::routes_to;
@@ -114,9 +114,11 @@ pub(super) struct Links {
 impl Links {
     /// The default network's links are up already.
     pub(super) fn new(
-        config: Arc<KernelConfig>,
-        netlink: Netlink,
-        reports: Reports,
+        Context {
+            config,
+            netlink,
+            reports,
+        }: Context,
         ranges: watch::Receiver<Versioned<Vec<Cidr>>>,
         published: watch::Sender<Versioned<Switches>>,
         taps: watch::Sender<Taps>,
