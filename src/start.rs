@@ -63,6 +63,7 @@ pub fn run(
             "weft needs the right to change the network (CAP_NET_ADMIN): run it as root, or give the container `--cap-add NET_ADMIN`"
         );
     }
+    weft_linux::allocator::use_one_heap();
     let runtime = executor::new()?;
     let (identity, found) = runtime.block_on(open_state(&args.host.state_dir))?;
     // Only the process's end releases it. Whoever gets it next then finds the TAPs free, and no firewall tool of ours

@@ -21,12 +21,14 @@
 //! * [`gateway_routes`]: a container's routes through gateways.
 //! * [`sandbox`]: processes in namespaces of their own, for `weft lab`.
 //! * [`busy_resources`]: waits for what an exiting router still holds.
+//! * [`allocator`]: keeps the memory of idle threads small.
 //! * [`executor`]: a thread's tokio runtime; [`files`]: deleting, replacing and locking files; [`process`]: `/proc`.
 //!
 //! Invariant: this is the only crate with `unsafe`, and in it only the files that say so.
 #![deny(unsafe_op_in_unsafe_fn)]
 
 mod addresses;
+pub mod allocator;
 mod arp;
 pub mod attach;
 mod bandwidth;

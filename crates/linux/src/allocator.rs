@@ -1,0 +1,12 @@
+//! Tunes the C library's memory allocator.
+#![cfg_attr(target_env = "gnu", expect(unsafe_code, reason = "mallopt"))]
+
+/// Makes all threads that start from now on share one heap. glibc gives each its own, and the router's many mostly idle
+/// threads would each hold on to the memory that they once used.
+pub fn use_one_heap() {
+    // SAFETY: it takes two numbers, and locks what it changes.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        nix::libc::mallopt(nix::libc::M_ARENA_MAX, 1);
+    }
+}
