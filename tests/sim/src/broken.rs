@@ -1,5 +1,7 @@
 //! The checker is checked: a cluster with one rule switched off must be found out.
 
+use std::time::Duration;
+
 use weft_ipam::{Rule, Rules};
 
 use crate::chaos::chaos;
@@ -253,8 +255,16 @@ fn meeting(seed: u64, broken: Broken) -> World {
     let containers: Vec<_> = (0..14).map(|c| world.launch(c % 2)).collect();
     world.run_secs(1);
     world.connect(1, 0);
-    for _ in 0..400 {
+    // They talk from before the connection carries frames until a second after it does.
+    let (deadline, mut rounds) = (world.now + Duration::from_secs(120), 0);
+    while rounds < 100 {
+        assert!(
+            world.now < deadline,
+            "no frames pass between two rings {}",
+            world.replay()
+        );
         world.run_ms(10);
+        rounds += u32::from(world.frames_pass(0, 1));
         for c in &containers {
             world.send_frame(*c, None);
         }
