@@ -1,6 +1,6 @@
 //! The hosts that a change of the whole network misses: those that are down or cut off, and those too old to obey.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
 
 use anyhow::ensure;
@@ -20,6 +20,8 @@ pub(super) struct Missed {
     down: Hosts,
     /// Within reach, but with release 0.1, which has no policies, services, gateways or further passwords.
     too_old: Hosts,
+    /// All hosts that own addresses.
+    owners: BTreeSet<PeerName>,
 }
 
 impl Missed {
@@ -41,6 +43,7 @@ impl Missed {
         let mut missed = Self::default();
         // The mesh soon forgets a host that is gone, but its addresses stay its own.
         for owner in report.all_pools().flat_map(|pool| &pool.owners) {
+            missed.owners.insert(owner.peer);
             if !owner.reachable {
                 missed.down.extend([host(owner.peer, &owner.nickname)]);
             }
@@ -65,6 +68,14 @@ impl Missed {
             hosts.retain(|peer, nickname| {
                 !named.contains(nickname) && !named.contains(&peer.to_string())
             });
+        }
+        self
+    }
+
+    /// Leaves out hosts that are down and own no addresses, such as a revoked one that the mesh has yet to forget.
+    pub(super) fn except_departed(mut self) -> Self {
+        if !self.owners.is_empty() {
+            self.down.retain(|peer, _| self.owners.contains(peer));
         }
         self
     }

@@ -88,7 +88,7 @@ pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
         }
         PasswordCommand::List => {
             let passwords = caller.client.passwords().await?;
-            let missed = Missed::find(&caller.client).await;
+            let missed = Missed::find(&caller.client).await.except_departed();
             let summary = missed.summary();
             if let Some(summary) = summary.as_ref().filter(|_| caller.output.is_json()) {
                 caller.output.note(summary);
