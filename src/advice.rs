@@ -40,7 +40,8 @@ fn every_command_has_an_example_that_can_be_typed() {
             .get_after_help()
             .map(ToString::to_string)
             .unwrap_or_default();
-        let (_, examples) = help.split_once("Example").expect(command.get_name());
+        let name = command.get_name();
+        let (_, examples) = help.split_once("Example").expect(name);
         for line in examples.lines().skip(1) {
             let typed = line.trim().split("   ").next().unwrap();
             let command = inner(typed).unwrap_or_else(|| typed.to_owned());
