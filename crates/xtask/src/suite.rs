@@ -13,13 +13,7 @@ use crate::step::{Step, cargo};
 use crate::{install_packages, prometheus};
 
 /// The test programs that compute for long, and neither wait nor look at the clock.
-const COMPUTING: &[&str] = &[
-    "sim",
-    "weft_router::frames",
-    "weft_gossip",
-    "weft_ipam",
-    "weft_router",
-];
+const COMPUTING: &[&str] = &["sim", "weft_gossip", "weft_ipam", "weft_router"];
 
 /// The test program that waits longest.
 const LONGEST: &str = "netns";
