@@ -55,15 +55,24 @@ enum Manifest {
 }
 
 impl Change {
-    /// Whether a disk has it, or a later change of the object.
+    /// Whether a disk has it, or a later change of the object. Removals are looked for in the history, so that a state
+    /// which loses them shows by the objects that return.
     pub(crate) fn is_on(&self, disk: &Disk) -> bool {
-        let saved = match self.manifest {
-            Some(_) => disk.sections.objects.get(&self.kind),
-            None => disk.history.changes.get(self.kind.label()),
-        };
-        saved
-            .and_then(|all| all.get(&self.id))
-            .is_some_and(|saved| saved.since > self.replaces)
+        let object = disk
+            .sections
+            .objects
+            .get(&self.kind)
+            .and_then(|all| all.get(&self.id));
+        let own = disk
+            .history
+            .changes
+            .get(self.kind.label())
+            .and_then(|all| all.get(&self.id));
+        let removal = own.filter(|saved| saved.manifest.is_none());
+        object
+            .into_iter()
+            .chain(removal)
+            .any(|saved| saved.since > self.replaces)
     }
 
     fn is_of(&self, kind: Kind, id: &str) -> bool {
