@@ -602,9 +602,9 @@ impl Peer {
         self.reply(Save::Required, Enforce::No).with(value)
     }
 
-    /// Replies once what was freed is on the disk, or the write has failed.
+    /// Replies once what was freed is on the disk or the write has failed, and the links of a network that was left are gone.
     fn reply_after_release<T>(&mut self, value: T) -> Pending<T> {
-        self.reply(Save::Attempted, Enforce::No).with(value)
+        self.reply(Save::Attempted, Enforce::Removal).with(value)
     }
 
     fn reply(&mut self, save: Save, enforce: Enforce) -> Ticket {
@@ -615,7 +615,11 @@ impl Peer {
                 self.kernel.desired.policies.touch()
             }
             Enforce::Exposure if has_failed(Part::Filter) => self.kernel.desired.filter.touch(),
-            Enforce::No | Enforce::Policies | Enforce::SharedPolicies | Enforce::Exposure => {}
+            Enforce::No
+            | Enforce::Policies
+            | Enforce::SharedPolicies
+            | Enforce::Exposure
+            | Enforce::Removal => {}
         }
         self.derived.stale.state |= save != Save::No;
         let ticket = self.outbox.ticket();

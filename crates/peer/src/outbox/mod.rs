@@ -62,6 +62,8 @@ pub(crate) enum Enforce {
     SharedPolicies,
     /// The host's addresses and their rules. An address that is not saved or that the kernel refuses is taken back.
     Exposure,
+    /// The removal of the links of a network that was left. The command succeeds whatever becomes of that.
+    Removal,
 }
 
 #[derive(Debug)]
@@ -226,6 +228,7 @@ impl Reply {
         } else {
             return None;
         };
+        let trouble = trouble.filter(|_| self.enforce != Enforce::Removal);
         Some(trouble.map_or(saved, |why| Err(self.enforce.failure(&why))))
     }
 }
@@ -235,20 +238,21 @@ impl Enforce {
         match self {
             Self::No => &[],
             Self::Policies | Self::SharedPolicies => &[Part::Policies],
+            Self::Removal => &[Part::Links],
             Self::Exposure => &[Part::Links, Part::Filter],
         }
     }
 
     fn subject(self) -> Subject {
         match self {
-            Self::No | Self::Policies | Self::SharedPolicies => Subject::Host,
+            Self::No | Self::Policies | Self::SharedPolicies | Self::Removal => Subject::Host,
             Self::Exposure => Subject::Exposed,
         }
     }
 
     fn failure(self, why: &str) -> Failure {
         match self {
-            Self::No | Self::Exposure => Failure::unavailable(why),
+            Self::No | Self::Exposure | Self::Removal => Failure::unavailable(why),
             Self::Policies => {
                 Failure::unavailable(format!("this host cannot enforce policies: {why}"))
             }
