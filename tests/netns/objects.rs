@@ -33,7 +33,7 @@ fn after_a_partition_no_change_is_lost_in_silence() {
     if !possible() {
         return;
     }
-    let lab = Lab::up("apart", 2, 1, &[]);
+    let lab = Lab::up("apart", 2, 1, &["--password", "the-password-of-the-lab"]);
     let labelled = ["weft", "attach", "--label=role=db", "netns:c1"];
     lab.ok("host1", &labelled);
     for name in ["db", "old", "web"] {

@@ -103,10 +103,21 @@ fn objects_and_their_connections_outlast_an_upgrade() {
         lab.helper("host4", &["world-serve", "7000"]),
     ];
 
-    let list = "weft policy list; weft service list; weft gateway list; weft password list";
-    let objects = eventually("all hosts have both passwords", SOON, || {
+    let list = "for kind in policy service gateway password; do weft $kind list; done | sed 's/ for [^ ]*s / /'";
+    let objects = eventually("all is in force", SOON, || {
         let listed = script("host1", &before, list);
-        ensure(listed.matches("3 of 3 hosts").count() == 2, &listed).map(|()| listed)
+        let signs = [
+            "1 address",
+            "1 container",
+            "host3  3 containers",
+            "3 of 3",
+            "3 of 3",
+        ];
+        let lines = listed
+            .lines()
+            .zip(signs)
+            .filter(|(line, sign)| line.contains(sign));
+        ensure(lines.count() == signs.len(), &listed).map(|()| listed)
     });
     let web = script("host1", &before, "weft dns-lookup web");
     let web = format!("{}:8080", web.trim());

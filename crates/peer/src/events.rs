@@ -17,6 +17,7 @@ use weft_wire::{Nickname, PeerName};
 
 use crate::host_message::{self, QUESTION, REVOCATION, STANDING};
 use crate::mesh::{Event, Key, Trouble};
+use crate::objects::addresses::is_holder;
 use crate::objects::{Committed, password};
 use crate::outbox::{Enforce, Save};
 use crate::revocation::Membership;
@@ -535,6 +536,13 @@ impl Peer {
         let Some(request) = self.allocations.remove(&ticket) else {
             return;
         };
+        let save = |holder: ContainerId| {
+            if is_holder(holder.as_str()) {
+                Save::Reservation
+            } else {
+                Save::Address(holder)
+            }
+        };
         let (answer, save) = match (result, request) {
             (Err(error), _) => {
                 return self
@@ -542,11 +550,11 @@ impl Peer {
                     .push_back(Effect::Reply(ticket, Err(convert::request_error(error))));
             }
             (Ok(_), Some((container, Some(claimed)))) => {
-                (Answer::Address(claimed), Save::Address(container))
+                (Answer::Address(claimed), save(container))
             }
             (Ok(Allocation::Address { addr, prefix }), Some((container, None))) => (
                 Answer::Address(convert::cidr(addr, prefix)),
-                Save::Address(container),
+                save(container),
             ),
             (Ok(_), _) => (Answer::Done, Save::Required),
         };

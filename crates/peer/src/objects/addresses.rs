@@ -16,6 +16,12 @@ pub fn holder(kind: Kind, id: &str) -> String {
     format!("weft:{kind}:{id}")
 }
 
+/// Whether an id is the [`holder`] of some object.
+pub(crate) fn is_holder(id: &str) -> bool {
+    let kind = id.strip_prefix("weft:").and_then(|id| id.split_once(':'));
+    kind.is_some_and(|(kind, _)| Kind::ALL.iter().any(|known| known.to_string() == kind))
+}
+
 /// The addresses whose objects were gone at the last review.
 #[derive(Debug, Default)]
 pub(crate) struct Reservations {
@@ -35,14 +41,9 @@ impl Reservations {
             .addresses()
             .map(|(holder, cidr)| ((holder, cidr.addr().into()), cidr.prefix()))
             .collect();
-        let prefixes = Kind::ALL.map(|kind| holder(kind, ""));
         let orphans: BTreeSet<(String, Addr)> = ipam
             .holders()
-            .filter(|(id, ..)| {
-                prefixes
-                    .iter()
-                    .any(|prefix| id.as_str().starts_with(prefix))
-            })
+            .filter(|(id, ..)| is_holder(id.as_str()))
             .map(|(id, addr, _)| (id.as_str().to_owned(), addr))
             .filter(|held| !wanted.contains_key(held))
             .collect();

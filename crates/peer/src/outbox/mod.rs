@@ -49,6 +49,8 @@ pub(crate) enum Save {
     Attempted,
     /// The container's new address must be written. It waits as long as its caller does, as when no address is free.
     Address(ContainerId),
+    /// The address of an object that is yet to be made must be written. Without that object it is freed again.
+    Reservation,
 }
 
 /// What a reply needs of the kernel.
@@ -177,7 +179,7 @@ impl Outbox {
     pub(crate) fn waiting_containers(&self) -> impl Iterator<Item = &ContainerId> {
         self.replies.iter().filter_map(|reply| match &reply.save {
             Save::Address(container) => Some(container),
-            Save::No | Save::Required | Save::Attempted => None,
+            Save::No | Save::Required | Save::Attempted | Save::Reservation => None,
         })
     }
 }
@@ -195,8 +197,8 @@ impl Reply {
         let saved = match (&self.save, disk.failure()) {
             _ if disk.has_saved(awaited.change) => Ok(()),
             (Save::No, _) | (Save::Attempted, Some(_)) => Ok(()),
-            (Save::Required, Some(why)) if waited >= DISK_TIMEOUT => {
-                let is_undone = self.enforce == Enforce::Exposure;
+            (Save::Required | Save::Reservation, Some(why)) if waited >= DISK_TIMEOUT => {
+                let is_undone = self.enforce == Enforce::Exposure || self.save == Save::Reservation;
                 Err(disk::refusal(
                     why,
                     if is_undone {
@@ -206,7 +208,7 @@ impl Reply {
                     },
                 ))
             }
-            (Save::Required | Save::Attempted | Save::Address(_), _) => return None,
+            _ => return None,
         };
         let versions = &awaited.versions;
         let trouble = if versions
