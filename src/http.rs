@@ -7,6 +7,7 @@ mod addresses;
 mod gateways;
 mod policies;
 mod services;
+pub(crate) mod status_page;
 pub(crate) mod weave;
 
 use std::any::Any;
@@ -30,9 +31,9 @@ use weft_peer::{Answer, Failure, FailureKind, Now, Origin, Peer, Pending};
 use weft_router::Psk;
 use weft_wire::NetworkKey;
 
+use self::status_page::flows::RecentFlows;
 use crate::daemon::{Handle, settings};
-use crate::status_page::flows::RecentFlows;
-use crate::{log, status_page};
+use crate::log;
 
 /// After this long without an answer the router counts as stuck.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);

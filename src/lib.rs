@@ -3,9 +3,8 @@
 //! | module | |
 //! | --- | --- |
 //! | [`launch`], [`start`], `config` | `weft launch`: the arguments, the order of startup, background or foreground |
-//! | `daemon` | the event loop, which runs the peer |
-//! | `streams` | TCP under the control connections |
-//! | `http`, `status_page`, `metrics` | the API's server side |
+//! | `daemon` | the event loop, which runs the peer, and TCP under its control connections |
+//! | `http`, `metrics` | the API's server side, and the status page |
 //! | [`state`], `survivors`, `machine_identity` | what survives a restart; `weft state` |
 //! | `resolver` | DNS sockets and upstream servers |
 //! | `kubernetes` | what the API server says, as input for the peer |
@@ -34,6 +33,4 @@ mod runtime_files;
 mod socket;
 pub mod start;
 pub mod state;
-mod status_page;
-mod streams;
 mod survivors;

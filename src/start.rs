@@ -27,8 +27,10 @@ use weft_wire::PeerUid;
 
 use crate::clock::now;
 use crate::config::{Config, Run};
+use crate::daemon::streams::{self, Streams};
 use crate::daemon::{Daemon, Forwarder, Handle, Io, Sources, Waiting, dns_address, settings};
 use crate::docker_sockets::DockerSockets;
+use crate::http::status_page::{self, flows::RecentFlows};
 use crate::kubernetes::Kubernetes;
 use crate::machine_identity::{AnotherMachine, Machine, Verdict};
 use crate::program::{ReadAgain, start_over};
@@ -37,9 +39,7 @@ use crate::runtime_files::RuntimeFiles;
 use crate::state::{
     Launched, PoolState, RuntimeCopy, State, StateError, Store, Writer, history, neighbours,
 };
-use crate::status_page::flows::RecentFlows;
-use crate::streams::Streams;
-use crate::{http, log, plugin, proxy, status_page, streams, survivors};
+use crate::{http, log, plugin, proxy, survivors};
 
 /// Events that may wait for the loop; a sender waits when there are more.
 const MAX_EVENTS: usize = 1024;

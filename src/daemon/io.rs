@@ -12,10 +12,10 @@ use weft_peer::{Answer, Effect, Ended, Failure, Input, Peer, Ticket};
 use weft_router::{ConnId, Event as RouterEvent};
 
 use super::Forwarder;
+use super::streams::Streams;
 use crate::kubernetes::Kubernetes;
 use crate::resolver::{AddressNetworks, Reach, Resolver};
 use crate::state::{Writer, neighbours};
-use crate::streams::Streams;
 
 /// All that the peer acts on.
 pub(crate) struct Io {

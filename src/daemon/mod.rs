@@ -7,6 +7,7 @@ mod forwarding;
 mod handle;
 mod io;
 pub(crate) mod settings;
+pub(crate) mod streams;
 mod watchdog;
 
 use std::ops::ControlFlow;

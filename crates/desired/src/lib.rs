@@ -23,11 +23,15 @@ pub mod tables;
 use std::ops::Deref;
 use std::sync::Arc;
 
+pub use gateway::GatewayRules;
 pub use parts::{
-    ContainerPort, Containers, Exposed, FastDatapath, GatewayInstance, GatewayRules, HostFilter,
-    LinkNames, Links, Masqueraded, Placement, PolicyRules, ServiceRules,
+    ContainerPort, Containers, FastDatapath, GatewayInstance, HostFilter, LinkNames, Links,
+    Placement,
 };
+pub use policy::PolicyRules;
 pub use report::{Applied, GatewayStatus, OtherLink, Ports, Report, Subject, Trouble};
+pub use service::ServiceRules;
+pub use tables::expose::{Exposed, Masqueraded};
 
 /// The longest manifest of a policy, service or gateway in bytes, so that it fits one gossip message.
 const MAX_MANIFEST: usize = 5 * 1024;

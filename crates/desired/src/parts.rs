@@ -11,8 +11,8 @@ use weft_api::Cidr;
 use weft_wire::{MacAddr, NetworkKey};
 
 use crate::gateway::Gateway;
-use crate::policy::{Container, Host, Namespaces, Policy};
-use crate::service::Service;
+use crate::service::ServiceRules;
+use crate::tables::expose::Exposed;
 
 /// The links of this host's networks. Those of the default network are fixed when the router starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -45,26 +45,6 @@ pub struct HostFilter {
     pub exposed: Option<Exposed>,
 }
 
-/// A host that forwards between the default network and the world.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Exposed {
-    /// The default network's bridge.
-    pub bridge: String,
-    /// The TCP port that is blocked for traffic from the bridge.
-    pub control_port: u16,
-    /// The subnets whose addresses are translated.
-    pub masqueraded: Vec<Masqueraded>,
-}
-
-/// A subnet whose addresses are translated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Masqueraded {
-    /// The host's address in it.
-    pub cidr: Cidr,
-    /// Whether the host is the default gateway for the subnet's containers.
-    pub is_gateway: bool,
-}
-
 /// The VXLAN, which exists only while some host is admitted and the guard of its port is in place.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FastDatapath {
@@ -72,50 +52,6 @@ pub struct FastDatapath {
     pub is_enabled: bool,
     /// The hosts that may send to it.
     pub admitted: BTreeSet<Ipv4Addr>,
-}
-
-/// What the table of policies is built from. Without policies there is no table.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PolicyRules {
-    /// All policies, from any source.
-    pub policies: Vec<Arc<Policy>>,
-    /// The labels of Kubernetes namespaces.
-    pub namespaces: Arc<Namespaces>,
-    /// The containers of all hosts.
-    pub containers: Vec<Arc<Container>>,
-    /// This host's addresses and interfaces.
-    pub host: Host,
-    /// Whether a new run has caught up with its peers. Until then a table of an earlier run stays as it is, and the part
-    /// does not count as applied; where there is none, the table is written at once.
-    pub is_complete: bool,
-}
-
-/// What the table of services is built from. Without services there is no table.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ServiceRules {
-    /// All services, in the order of their names.
-    pub services: Vec<Arc<Service>>,
-    /// The containers of hosts within reach.
-    pub reached: Vec<Arc<Container>>,
-    /// The containers of hosts that were just lost, which serve only if no others do.
-    pub lost: Vec<Arc<Container>>,
-    /// As [`PolicyRules::is_complete`].
-    pub is_complete: bool,
-}
-
-/// What the table of gateways is built from. Without gateways there is no table.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct GatewayRules {
-    /// The default network's bridge.
-    pub bridge: String,
-    /// The gateways that this host may carry and has an uplink for.
-    pub gateways: Vec<Arc<Gateway>>,
-    /// The containers of all hosts.
-    pub containers: Vec<Arc<Container>>,
-    /// Whether the host has addresses of its own in the network.
-    pub is_exposed: bool,
-    /// As [`PolicyRules::is_complete`].
-    pub is_complete: bool,
 }
 
 /// A gateway that this host may carry.

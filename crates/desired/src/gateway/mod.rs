@@ -14,4 +14,4 @@ mod object;
 mod table;
 
 pub use object::{Gateway, GatewayError, Rank, check};
-pub use table::{Builder, TABLE};
+pub use table::{Builder, GatewayRules, TABLE};

@@ -17,11 +17,11 @@ use std::sync::Arc;
 
 use weft_api::Cidr;
 
-use crate::GatewayRules;
 use crate::gateway::Gateway;
 use crate::nft::Field::{Daddr, Iifname, L4proto, Oifname, Saddr};
 use crate::nft::protocol::{ICMP, ICMPV6};
 use crate::nft::{Chain, Family, Hook, Ip, Name, Rule, Set, Table, TableId, Type};
+use crate::policy::Container;
 
 /// The table of gateways.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft_gateway");
@@ -29,6 +29,21 @@ pub const TABLE: TableId = TableId::new(Family::Inet, "weft_gateway");
 /// Before 100, where other rules do source NAT, including those of an exposed host.
 const NAT_PRIORITY: i32 = 99;
 const FILTER_PRIORITY: i32 = -11;
+
+/// What the table of gateways is built from. Without gateways there is no table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GatewayRules {
+    /// The default network's bridge.
+    pub bridge: String,
+    /// The gateways that this host may carry and has an uplink for.
+    pub gateways: Vec<Arc<Gateway>>,
+    /// The containers of all hosts.
+    pub containers: Vec<Arc<Container>>,
+    /// Whether the host has addresses of its own in the network.
+    pub is_exposed: bool,
+    /// As [`crate::PolicyRules::is_complete`].
+    pub is_complete: bool,
+}
 
 /// Builds the table. Gateways are few, so it remembers nothing from one build to the next.
 #[derive(Debug, Default)]
@@ -120,7 +135,7 @@ mod tests {
     use super::*;
     use crate::gateway::object::tests::gateway;
     use crate::nft::{Change, diff};
-    use crate::policy::{Container, Labels};
+    use crate::policy::Labels;
 
     fn rules() -> GatewayRules {
         let out = json!({ "address": "192.0.2.7" });

@@ -29,5 +29,5 @@ pub use id::{NameError, PolicyId};
 pub use manifest::{Direction, KIND, Policy, Protocol};
 pub use selector::{Labels, namespace};
 pub use shared::{NegatedKeys, label_keys};
-pub use table::{Builder, Host, Interface, TABLE};
+pub use table::{Builder, Host, Interface, PolicyRules, TABLE};
 pub use verdicts::{Denied, Packet, Verdict, Verdicts, compile};

@@ -24,6 +24,7 @@
 
 mod allowed;
 mod base;
+mod blocks;
 mod isolation;
 mod members;
 mod spoofing;
@@ -37,13 +38,28 @@ use weft_wire::MacAddr;
 
 use self::isolation::Isolation;
 use self::members::Query;
-use crate::PolicyRules;
 use crate::changed::changed;
 use crate::nft::{Family, Field, Ip, Name, Set, Table, TableId};
-use crate::policy::{Container, Direction, Namespaces};
+use crate::policy::{Container, Direction, Namespaces, Policy};
 
 /// The table that holds all policy rules.
 pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_policy");
+
+/// What the table of policies is built from. Without policies there is no table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PolicyRules {
+    /// All policies, from any source.
+    pub policies: Vec<Arc<Policy>>,
+    /// The labels of Kubernetes namespaces.
+    pub namespaces: Arc<Namespaces>,
+    /// The containers of all hosts.
+    pub containers: Vec<Arc<Container>>,
+    /// This host's addresses and interfaces.
+    pub host: Host,
+    /// Whether a new run has caught up with its peers. Until then a table of an earlier run stays as it is, and the part
+    /// does not count as applied; where there is none, the table is written at once.
+    pub is_complete: bool,
+}
 
 /// What the rules need to know beside policies and containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

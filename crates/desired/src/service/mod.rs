@@ -15,4 +15,4 @@ mod table;
 
 pub use backends::{Balanced, balance, overshadowed};
 pub use object::{Service, ServiceError, check};
-pub use table::{Builder, TABLE};
+pub use table::{Builder, ServiceRules, TABLE};

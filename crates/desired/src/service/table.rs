@@ -18,7 +18,6 @@ use std::sync::Arc;
 
 use weft_api::service::{Port, Protocol};
 
-use crate::ServiceRules;
 use crate::changed::changed;
 use crate::nft::{
     Chain, Family, Field, Hook, Ip, Map, Name, Rule, Set, Source, Table, TableId, Type, Value,
@@ -33,6 +32,19 @@ pub const TABLE: TableId = TableId::new(Family::Inet, "weft_service");
 
 /// Before -100, where other rules do destination NAT.
 const PRIORITY: i32 = -110;
+
+/// What the table of services is built from. Without services there is no table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ServiceRules {
+    /// All services, in the order of their names.
+    pub services: Vec<Arc<Service>>,
+    /// The containers of hosts within reach.
+    pub reached: Vec<Arc<Container>>,
+    /// The containers of hosts that were just lost, which serve only if no others do.
+    pub lost: Vec<Arc<Container>>,
+    /// As [`crate::PolicyRules::is_complete`].
+    pub is_complete: bool,
+}
 
 /// Builds the table again and again, and recomputes only the services that a change touches.
 #[derive(Debug, Default)]

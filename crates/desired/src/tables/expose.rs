@@ -27,13 +27,32 @@ use weft_api::Cidr;
 
 use crate::nft::Field::{Daddr, Dport, Iifname, Oifname, Saddr, SaddrType};
 use crate::nft::{Chain, Family, Hook, Ip, Rule, Table, TableId};
-use crate::{Exposed, Masqueraded};
 
 /// The table of an exposed host.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft_expose");
 
 /// `RTN_LOCAL`: the type of the host's own addresses.
 const LOCAL: u32 = 2;
+
+/// A host that forwards between the default network and the world.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Exposed {
+    /// The default network's bridge.
+    pub bridge: String,
+    /// The TCP port that is blocked for traffic from the bridge.
+    pub control_port: u16,
+    /// The subnets whose addresses are translated.
+    pub masqueraded: Vec<Masqueraded>,
+}
+
+/// A subnet whose addresses are translated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Masqueraded {
+    /// The host's address in it.
+    pub cidr: Cidr,
+    /// Whether the host is the default gateway for the subnet's containers.
+    pub is_gateway: bool,
+}
 
 /// The table of an exposed host that has these links.
 pub fn table<'a>(exposed: &Exposed, links: impl IntoIterator<Item = &'a str>) -> Table {

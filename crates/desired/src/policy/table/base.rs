@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::blocks::{Rules, drop_counters, types};
 use super::{TABLE, Way, spoofing, versioned};
 use crate::nft::Field::{
     self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, IpFragOff, L4proto, Oifname,
@@ -47,31 +48,6 @@ const FLOW_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_FLOWS: u32 = 262_144;
 const FIRST_EPHEMERAL_PORT: u16 = 32768;
 
-/// A list of rules, some of which stand for one rule per IP version.
-#[derive(Default)]
-#[must_use]
-pub(super) struct Rules(Vec<Rule>);
-
-impl Rules {
-    pub(super) fn rule(mut self, rule: Rule) -> Self {
-        self.0.push(rule);
-        self
-    }
-
-    pub(super) fn per_ip(mut self, rule: impl Fn(Ip) -> Rule) -> Self {
-        self.0.extend(Ip::ALL.map(rule));
-        self
-    }
-
-    pub(super) fn chain(self) -> Chain {
-        Chain::new(self.0)
-    }
-
-    fn hooked(self, hook: Hook, priority: i32) -> Chain {
-        Chain::filter(hook, priority, self.0)
-    }
-}
-
 /// The table without the sets that depend on the host and its containers.
 pub(super) fn table() -> Table {
     let mut table = Table::new(TABLE);
@@ -110,15 +86,6 @@ pub(super) fn add_host_addresses(table: &mut Table, addresses: &BTreeSet<IpAddr>
 /// The set [`MIDSTREAM`], empty.
 pub(super) fn midstream() -> Set {
     Set::dynamic([Type::Ifname], Duration::from_secs(5), 65_536)
-}
-
-/// A set that counts dropped frames by this key, for `weft policy denied`.
-pub(super) fn drop_counters(key: &[Field]) -> Set {
-    Set::dynamic(types(key), Duration::from_secs(3600), 1024)
-}
-
-pub(super) fn types(key: &[Field]) -> Vec<Type> {
-    key.iter().map(|field| field.kind()).collect()
 }
 
 /// Sees a container's frames before the host translates any address.

@@ -9,7 +9,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::base::{Rules, drop_counters, types};
+use super::blocks::{Rules, drop_counters, types};
 use super::{Interface, versioned};
 use crate::PolicyRules;
 use crate::nft::Field::{

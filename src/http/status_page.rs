@@ -30,7 +30,7 @@ use weft_api::{Report, report};
 
 use weft_peer::Failure;
 
-use crate::http::Refusal;
+use super::Refusal;
 
 /// Connections at once; each holds a descriptor and some kilobytes.
 const MAX_CONNECTIONS: usize = 64;

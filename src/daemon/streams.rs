@@ -21,7 +21,7 @@ use tracing::debug;
 use weft_linux::host_lookup::look_up;
 use weft_router::ConnId;
 
-use crate::daemon::Event;
+use super::Event;
 
 /// How long a host name and then a TCP connection may take before the dial counts as failed.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,0 +1,39 @@
+//! What the fixed chains and sets are built from.
+
+use std::time::Duration;
+
+use crate::nft::{Chain, Field, Hook, Ip, Rule, Set, Type};
+
+/// A list of rules, some of which stand for one rule per IP version.
+#[derive(Default)]
+#[must_use]
+pub(super) struct Rules(Vec<Rule>);
+
+impl Rules {
+    pub(super) fn rule(mut self, rule: Rule) -> Self {
+        self.0.push(rule);
+        self
+    }
+
+    pub(super) fn per_ip(mut self, rule: impl Fn(Ip) -> Rule) -> Self {
+        self.0.extend(Ip::ALL.map(rule));
+        self
+    }
+
+    pub(super) fn chain(self) -> Chain {
+        Chain::new(self.0)
+    }
+
+    pub(super) fn hooked(self, hook: Hook, priority: i32) -> Chain {
+        Chain::filter(hook, priority, self.0)
+    }
+}
+
+/// A set that counts dropped frames by this key, for `weft policy denied`.
+pub(super) fn drop_counters(key: &[Field]) -> Set {
+    Set::dynamic(types(key), Duration::from_secs(3600), 1024)
+}
+
+pub(super) fn types(key: &[Field]) -> Vec<Type> {
+    key.iter().map(|field| field.kind()).collect()
+}
