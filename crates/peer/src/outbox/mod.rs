@@ -49,6 +49,8 @@ pub(crate) enum Save {
     Attempted,
     /// The container's new address must be written. It waits as long as its caller does, as when no address is free.
     Address(ContainerId),
+    /// The address of an object that is yet to be made must be written. Without that object it is freed again.
+    Reservation,
 }
 
 /// What a reply needs of the kernel.
@@ -62,6 +64,8 @@ pub(crate) enum Enforce {
     SharedPolicies,
     /// The host's addresses and their rules. An address that is not saved or that the kernel refuses is taken back.
     Exposure,
+    /// The removal of the links of a network that was left. The command succeeds whatever becomes of that.
+    Removal,
 }
 
 #[derive(Debug)]
@@ -177,7 +181,7 @@ impl Outbox {
     pub(crate) fn waiting_containers(&self) -> impl Iterator<Item = &ContainerId> {
         self.replies.iter().filter_map(|reply| match &reply.save {
             Save::Address(container) => Some(container),
-            Save::No | Save::Required | Save::Attempted => None,
+            Save::No | Save::Required | Save::Attempted | Save::Reservation => None,
         })
     }
 }
@@ -195,8 +199,8 @@ impl Reply {
         let saved = match (&self.save, disk.failure()) {
             _ if disk.has_saved(awaited.change) => Ok(()),
             (Save::No, _) | (Save::Attempted, Some(_)) => Ok(()),
-            (Save::Required, Some(why)) if waited >= DISK_TIMEOUT => {
-                let is_undone = self.enforce == Enforce::Exposure;
+            (Save::Required | Save::Reservation, Some(why)) if waited >= DISK_TIMEOUT => {
+                let is_undone = self.enforce == Enforce::Exposure || self.save == Save::Reservation;
                 Err(disk::refusal(
                     why,
                     if is_undone {
@@ -206,7 +210,7 @@ impl Reply {
                     },
                 ))
             }
-            (Save::Required | Save::Attempted | Save::Address(_), _) => return None,
+            _ => return None,
         };
         let versions = &awaited.versions;
         let trouble = if versions
@@ -226,6 +230,7 @@ impl Reply {
         } else {
             return None;
         };
+        let trouble = trouble.filter(|_| self.enforce != Enforce::Removal);
         Some(trouble.map_or(saved, |why| Err(self.enforce.failure(&why))))
     }
 }
@@ -235,20 +240,21 @@ impl Enforce {
         match self {
             Self::No => &[],
             Self::Policies | Self::SharedPolicies => &[Part::Policies],
+            Self::Removal => &[Part::Links],
             Self::Exposure => &[Part::Links, Part::Filter],
         }
     }
 
     fn subject(self) -> Subject {
         match self {
-            Self::No | Self::Policies | Self::SharedPolicies => Subject::Host,
+            Self::No | Self::Policies | Self::SharedPolicies | Self::Removal => Subject::Host,
             Self::Exposure => Subject::Exposed,
         }
     }
 
     fn failure(self, why: &str) -> Failure {
         match self {
-            Self::No | Self::Exposure => Failure::unavailable(why),
+            Self::No | Self::Exposure | Self::Removal => Failure::unavailable(why),
             Self::Policies => {
                 Failure::unavailable(format!("this host cannot enforce policies: {why}"))
             }
