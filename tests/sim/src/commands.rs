@@ -125,7 +125,7 @@ impl World {
                 .iter()
                 .any(|name| name.container == model.containers[c].id.as_str()),
             Request::Labels(c, _) => self.are_labels_saved(c),
-            Request::Change(number) => model.changes[number].is_on(disk),
+            Request::Change(number) => model.changes[number].is_on(disk, self.broken),
             Request::AddPassword(number) | Request::Revoke(number) => {
                 model.keyring.is_on(disk, number, false)
             }

@@ -14,6 +14,7 @@ use weft_gossip::{Kind, Revision};
 use weft_peer::{Failure, Now, Peer, Pending};
 use weft_wire::PeerName;
 
+use crate::broken::Broken;
 use crate::commands::Request;
 use crate::disk::Disk;
 use crate::policies::PolicyModel;
@@ -55,24 +56,16 @@ enum Manifest {
 }
 
 impl Change {
-    /// Whether a disk has it, or a later change of the object. Removals are looked for in the history, so that a state
-    /// which loses them shows by the objects that return.
-    pub(crate) fn is_on(&self, disk: &Disk) -> bool {
-        let object = disk
-            .sections
-            .objects
-            .get(&self.kind)
-            .and_then(|all| all.get(&self.id));
-        let own = disk
-            .history
-            .changes
-            .get(self.kind.label())
-            .and_then(|all| all.get(&self.id));
-        let removal = own.filter(|saved| saved.manifest.is_none());
-        object
-            .into_iter()
-            .chain(removal)
-            .any(|saved| saved.since > self.replaces)
+    /// Whether a disk has it, or a later change of the object. A state that loses tombstones is to show by the objects
+    /// that return, so with that rule `broken` the history counts instead.
+    pub(crate) fn is_on(&self, disk: &Disk, broken: Broken) -> bool {
+        let saved = match broken {
+            Broken::NoTombstones => disk.history.changes.get(self.kind.label()),
+            _ => disk.sections.objects.get(&self.kind),
+        };
+        saved
+            .and_then(|all| all.get(&self.id))
+            .is_some_and(|saved| saved.since > self.replaces)
     }
 
     fn is_of(&self, kind: Kind, id: &str) -> bool {
