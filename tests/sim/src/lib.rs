@@ -14,6 +14,7 @@
 //! * Single stories, as tests: `scenarios`, `sparse`, `liveness`, `clones` and `pools`.
 //!
 //! `cargo xtask sim` runs many more seeds than the tests do, or one of them alone.
+#![forbid(unsafe_code)]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use tokio::time::timeout;
@@ -66,7 +66,14 @@ fn blocking(ports: impl IntoIterator<Item = u16>) -> Arc<Table> {
 }
 
 fn passes(port: u16) -> bool {
-    let socket = UdpSocket::bind(("127.0.0.1", port)).unwrap();
+    // A child that another test forks holds the last socket until it executes its program.
+    let deadline = Instant::now() + Duration::from_secs(10);
+    let socket = loop {
+        match UdpSocket::bind(("127.0.0.1", port)) {
+            Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(5)),
+            bound => break bound.unwrap(),
+        }
+    };
     socket
         .set_read_timeout(Some(Duration::from_millis(100)))
         .unwrap();
