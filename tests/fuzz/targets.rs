@@ -1,7 +1,7 @@
 //! What is fuzzed: every place where bytes from outside become meaning.
 //!
 //! Each target is a plain function, so that it runs under libFuzzer (`cargo xtask fuzz`) and, on the
-//! corpus below and on seeded changes of it, in every `cargo test` (`tests/fuzzing.rs`). A target
+//! corpus below and on seeded changes of it, in every `cargo test` (`tests/fuzz/main.rs`). A target
 //! fails by panicking: on its own assertions, or because what it calls does. Under libFuzzer it fails by taking too
 //! many steps, too.
 
