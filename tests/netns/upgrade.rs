@@ -4,7 +4,7 @@ use std::env;
 use std::time::Duration;
 
 use super::load::{HOSTS, Load};
-use super::support::{Lab, SOON, WEFT, ensure, eventually, possible};
+use super::support::{Helper, Lab, SOON, WEFT, ensure, eventually, possible};
 
 /// The programs of earlier releases. Without any this one takes their place, which is a restart.
 pub(crate) fn released() -> Vec<String> {
@@ -93,13 +93,14 @@ fn objects_and_their_connections_outlast_an_upgrade() {
     script("host3", &before, "weft attach netns:c3");
     let add = format!(
         "echo '{POLICY}' | weft policy apply -
-        weft service add web --port 8080 --label app=web
+        weft service add web --port 8080 --port 7000 --label app=web
         weft gateway add office --to 10.9.0.0/16 --host host3
         weft password add"
     );
     script("host1", &before, &add);
     let _servers = [
         lab.helper("c2", &["service-serve"]),
+        lab.helper("c2", &["world-serve", "7000"]),
         lab.helper("host4", &["world-serve", "7000"]),
     ];
 
@@ -120,15 +121,14 @@ fn objects_and_their_connections_outlast_an_upgrade() {
         ensure(lines.count() == signs.len(), &listed).map(|()| listed)
     });
     let web = script("host1", &before, "weft dns-lookup web");
-    let web = format!("{}:8080", web.trim());
+    let (web, to) = (web.trim(), format!("{}:8080", web.trim()));
     let is_served = |client: &str| {
-        let answer = lab.task(client, &["service-call", &web, "1"]).remove(0);
+        let answer = lab.task(client, &["service-call", &to, "1"]).remove(0);
         ensure(answer.starts_with("10."), answer)
     };
     eventually("the service answers", SOON, || is_served("c1"));
     lab.pings("c1", OFFICE, SOON);
-    let to_service = lab.helper("c1", &["service-stay", &web]);
-    let to_office = lab.helper("c1", &["world-stay", OFFICE, "7000"]);
+    let connections = [web, OFFICE].map(|to| lab.helper("c1", &["world-stay", to, "7000"]));
 
     for (upgraded, host) in hosts.into_iter().enumerate() {
         script(host, WEFT, &format!("weft stop; {launch}"));
@@ -143,6 +143,5 @@ fn objects_and_their_connections_outlast_an_upgrade() {
         lab.pings("c1", OFFICE, SOON);
         assert!(is_served("c3").is_err(), "the policy is gone after {host}");
     }
-    assert_eq!(to_service.end()[1..], [""; 0], "what broke the connection");
-    assert_eq!(to_office.end(), ["alive"]);
+    assert_eq!(connections.map(Helper::end), [["alive"], ["alive"]]);
 }
