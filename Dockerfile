@@ -11,5 +11,7 @@ COPY target/release/weft /usr/local/bin/weft
 # The host's name servers, where README.md has /etc mounted. Its resolv.conf may be a link that leads to /run.
 RUN mkdir -p /host && ln -s /run /host/run
 ENV WEFT_RESOLV_CONF=/host/etc/resolv.conf
+# A container of a newer image takes over from the one that is running.
+ENV WEFT_TAKEOVER=yes
 ENTRYPOINT ["/usr/local/bin/weft"]
 CMD ["launch", "--foreground"]

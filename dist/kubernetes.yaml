@@ -47,7 +47,8 @@ spec:
     matchLabels: { app: weft }
   updateStrategy:
     type: RollingUpdate
-    rollingUpdate: { maxUnavailable: 1 }
+    # The new pod starts beside the old one, and takes over from it.
+    rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
   template:
     metadata:
       labels: { app: weft }
@@ -63,7 +64,7 @@ spec:
       - name: weft
         image: weft:latest
         imagePullPolicy: IfNotPresent
-        args: [launch, --foreground]
+        args: [launch, --foreground, --takeover]
         env:
         - name: WEFT_KUBERNETES
           value: "yes"
@@ -86,9 +87,14 @@ spec:
           appArmorProfile: { type: Unconfined }
           capabilities:
             add: [NET_ADMIN, NET_RAW]
+        # Until then the other probes would be answered by the old pod's router.
+        startupProbe:
+          exec: { command: [weft, probe] }
+          timeoutSeconds: 5
+          periodSeconds: 2
+          failureThreshold: 60
         livenessProbe:
           httpGet: { host: 127.0.0.1, port: 6782, path: /healthz }
-          initialDelaySeconds: 10
           timeoutSeconds: 5
           failureThreshold: 6
         readinessProbe:
@@ -107,6 +113,10 @@ spec:
         image: weft:latest
         imagePullPolicy: IfNotPresent
         args: [setup, kubernetes, --stay]
+        readinessProbe:
+          exec: { command: [weft, setup, kubernetes, --check] }
+          timeoutSeconds: 5
+          periodSeconds: 5
         resources:
           requests: { cpu: 1m, memory: 10Mi }
         volumeMounts:

@@ -19,5 +19,6 @@ FROM scratch
 COPY --from=tools /image /
 COPY target/*/release/weft /usr/local/bin/weft
 ENV WEFT_RESOLV_CONF=/host/etc/resolv.conf
+ENV WEFT_TAKEOVER=yes
 ENTRYPOINT ["/usr/local/bin/weft"]
 CMD ["launch", "--foreground"]

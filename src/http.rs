@@ -32,7 +32,9 @@ use weft_router::Psk;
 use weft_wire::NetworkKey;
 
 use self::status_page::flows::RecentFlows;
-use crate::daemon::{Handle, settings};
+use crate::daemon::{Ending, Handle, settings};
+use crate::handover::Successor;
+use crate::handover::gate::Gated;
 use crate::log;
 
 /// After this long without an answer the router counts as stuck.
@@ -41,7 +43,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 type Reply<T> = Result<T, Refusal>;
 
 /// Answers on the control socket until the router ends.
-pub(crate) async fn serve(listener: UnixListener, daemon: Handle) {
+pub(crate) async fn serve(listener: Gated<UnixListener>, daemon: Handle) {
     let _ = axum::serve(listener, control().with_state(daemon)).await;
 }
 
@@ -122,6 +124,7 @@ fn host_routes() -> Router<Handle> {
         )
         .route(routes::EXPOSE, post(expose).delete(hide))
         .route(routes::STOP, post(stop))
+        .route(routes::HANDOVER, post(hand_over))
 }
 
 fn address_routes() -> Router<Handle> {
@@ -148,7 +151,7 @@ fn address_routes() -> Router<Handle> {
         .route(routes::POOL, put(add_pool).delete(remove_pool))
         .route(
             routes::RESET_PREPARE,
-            post(command(|peer, (), now| peer.hand_over(now))),
+            post(command(|peer, (), now| peer.prepare_reset(now))),
         )
         .route(
             routes::PEER,
@@ -415,8 +418,25 @@ async fn revoke(
 }
 
 async fn stop(State(daemon): State<Handle>) -> StatusCode {
-    daemon.stop().await;
+    daemon.end(Ending::Stop).await;
     StatusCode::NO_CONTENT
+}
+
+async fn hand_over(
+    State(daemon): State<Handle>,
+    Body(to): Body<restart::HandOver>,
+) -> Reply<StatusCode> {
+    let successor = spawn_blocking(move || Successor::at(&to.socket))
+        .await
+        .map_err(Failure::unavailable)?;
+    let successor = successor.map_err(|error| {
+        Failure::bad(format!(
+            "the running router cannot reach the new one: {error}"
+        ))
+        .hint("run it as root, and in the host's network namespace (--net=host)")
+    })?;
+    daemon.end(Ending::Handover(successor)).await;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// One or more `{…}` path parameters; errors are returned as JSON too.

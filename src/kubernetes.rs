@@ -29,7 +29,7 @@ use weft_kubernetes::{
     Account, ApiError, Client, Namespace, NetworkPolicy, Node, Pod, Times, Update, reflect,
 };
 use weft_linux::executor;
-use weft_peer::{Failure, Input, Now, Peer};
+use weft_peer::{ClusterView, Failure, Input, Now, Peer};
 
 pub(crate) use pod::PodRef;
 use view::Mirrored;
@@ -101,6 +101,13 @@ impl Kubernetes {
         if !changed {
             std::future::pending::<()>().await;
         }
+    }
+
+    /// The view that a peer starts with.
+    pub(crate) fn view(&self) -> ClusterView {
+        self.view
+            .borrow()
+            .for_peer(self.client.server(), self.node.clone())
     }
 
     /// Gives the peer the current view, and the labels of this node's pods as far as they are on the network.

@@ -25,8 +25,11 @@ use weft_wire::{PeerName, PeerUid};
 
 use crate::config::{Config, Run};
 use crate::docker_sockets::DockerSockets;
+use crate::handover::standby;
 use crate::log::{self, Log};
-use crate::program::{PASSWORD, ReadAgain, hide_password, same_again};
+use crate::program::{
+    DETACHED, PASSWORD, ReadAgain, hide_password, is_service, same_again, start_over,
+};
 use crate::start::{self, AlreadyRunning};
 use crate::state::{Launched, make_directory};
 
@@ -35,7 +38,7 @@ const LOG: &str = "weft.log";
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
 /// The prefix of the log line that gives the reason for exiting.
-const LAST_WORDS: &str = "weft: error: ";
+pub(crate) const LAST_WORDS: &str = "weft: error: ";
 
 /// Runs `weft launch`. The running router reads the arguments again when it is told to.
 ///
@@ -50,7 +53,18 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
         );
     }
     check(global, args, password.is_some())?;
-    if let Some(report) = running(global) {
+    if args.standing_by {
+        tell(
+            "another router has taken over; this one stands by until it is stopped, or that one ends",
+        );
+        let is_needed = block_on(standby::until_needed(&args.host.state_dir))??;
+        return if is_needed {
+            Err(start_over(password.as_ref()))
+        } else {
+            Ok(())
+        };
+    }
+    if let Some(report) = (!args.takeover).then(|| running(global)).flatten() {
         return Err(AlreadyRunning(format!(
             "peer {} answers on {}",
             report.router.name,
@@ -89,7 +103,7 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
     }
     let resumed = resumed(&args.peers, report.router.targets);
     // Nodes of a cluster are those that there are now.
-    if !resumed.is_empty() && !args.kubernetes.kubernetes {
+    if !resumed.is_empty() && !args.kubernetes.kubernetes && !args.takeover {
         tell(&format!(
             "connecting again to the peers of the last run: {}. `weft forget` drops them, and so does `weft launch --no-resume`.",
             resumed.join(", ")
@@ -127,10 +141,14 @@ fn in_background(
         made.and_then(|()| open_log(elsewhere)).map_err(|_| error)
     })?;
     let from = log.seek(SeekFrom::End(0))?;
-    let mut child = same_again(password)
+    let mut command = same_again(password);
+    // A service that is reloaded goes on logging to the journal.
+    if !is_service() {
+        command.stdout(log.try_clone()?).stderr(log);
+    }
+    let mut child = command
+        .env(DETACHED, "true")
         .stdin(Stdio::null())
-        .stdout(log.try_clone()?)
-        .stderr(log)
         // A group of its own: a Ctrl-C meant for the caller does not end the router.
         .process_group(0)
         .spawn()
@@ -148,7 +166,8 @@ fn in_background(
         thread::sleep(POLL);
     }
     // Routers with sockets in the same directory share a PID file.
-    running(global).map_or_else(|| give_up(&mut child, &path), Ok)
+    let other = (!args.takeover).then(|| running(global)).flatten();
+    other.map_or_else(|| give_up(&mut child, &path), Ok)
 }
 
 /// Whether the router at this socket is this process: another that was launched at the same time may be there first.
@@ -256,7 +275,7 @@ fn quoted(password: &Password) -> Option<&'static str> {
 fn forgotten(flags: &[String]) -> Option<String> {
     (!flags.is_empty()).then(|| {
         format!(
-            "this host was launched with {} last time, and now the defaults hold. Unless that is meant, run `weft stop` and launch it as before.",
+            "this host was launched with {} last time, and now the defaults hold. Unless that is meant, run `weft restart` with them.",
             flags.join(" ")
         )
     })

@@ -3,14 +3,15 @@
 //! | module | |
 //! | --- | --- |
 //! | [`launch`], [`start`], `config` | `weft launch`: the arguments, the order of startup, background or foreground |
+//! | [`restart`], `handover` | `weft restart`, and how one router takes over from another |
 //! | `daemon` | the event loop, which runs the peer, and TCP under its control connections |
 //! | `http`, `metrics` | the API's server side, and the status page |
 //! | [`state`], `survivors`, `machine_identity` | what survives a restart; `weft state` |
 //! | `resolver` | DNS sockets and upstream servers |
 //! | `kubernetes` | what the API server says, as input for the peer |
 //! | [`plugin`], [`proxy`], `docker_sockets` | the processes that Docker talks to |
-//! | `runtime_files`, `socket` | the control socket, and whose a socket is |
-//! | `log`, `clock`, [`program`] | log lines, time, and this program started once more |
+//! | `listeners`, `runtime_files`, `socket` | the ports, the control socket, and whose a socket is |
+//! | `log`, `clock`, `random`, [`program`] | log lines, time, randomness, and this program started once more |
 //!
 //! It is a library only so that `main` and the tests can use it.
 #![forbid(unsafe_code)]
@@ -19,16 +20,20 @@ mod clock;
 mod config;
 mod daemon;
 mod docker_sockets;
+mod handover;
 mod http;
 mod kubernetes;
 pub mod launch;
+mod listeners;
 mod log;
 mod machine_identity;
 mod metrics;
 pub mod plugin;
 pub mod program;
 pub mod proxy;
+mod random;
 mod resolver;
+pub mod restart;
 mod runtime_files;
 mod socket;
 pub mod start;

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use weft::state::command::{self as state, StateArgs};
-use weft::{launch, plugin, proxy, start};
+use weft::{launch, plugin, proxy, restart, start};
 use weft_cli::commands::lab::LabArgs;
 use weft_cli::commands::launch::greeting;
 use weft_cli::{
@@ -35,6 +35,10 @@ struct Weft {
 #[derive(Subcommand)]
 enum Command {
     Launch(Box<LaunchArgs>),
+    Restart(restart::RestartArgs),
+    /// Succeed once the router of this container has taken over; the startup probe of a pod
+    #[command(hide = true)]
+    Probe,
     /// Serve Docker's API; started by `launch`
     #[command(hide = true)]
     Proxy(ProxyArgs),
@@ -80,6 +84,8 @@ fn main() -> ExitCode {
     let done = match command {
         Command::Lab(args) => return weft_cli::commands::lab::run(args),
         Command::Client(command) => return weft_cli::run(command, &global),
+        Command::Restart(args) => restart::run(&global, &args, &Weft::command()),
+        Command::Probe => restart::probe(&global),
         Command::Plugin(args) => plugin::run(&global.socket, &args),
         Command::Proxy(args) => proxy::run(&global, &args),
         Command::State(args) => state::run(&global, &args),
@@ -180,6 +186,9 @@ fn called_by_docker(words: &[OsString]) -> Option<ExitCode> {
     }
     if called == cni::NAME {
         return Some(cni::run());
+    }
+    if called == cni::portmap::NAME {
+        return Some(cni::portmap::run());
     }
     if let Some(code) = netavark::called(rest) {
         return Some(code);

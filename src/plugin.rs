@@ -85,7 +85,7 @@ async fn serve(socket: &Path, args: &PluginArgs) -> anyhow::Result<()> {
     let router = Client::new(socket);
     let role = if args.swarm { Role::Swarm } else { Role::Host };
     let network = weave_name::docker_network(weave_name::is_called());
-    let plugin = Arc::new(Plugin::new(router.clone(), role));
+    let plugin = Arc::new(Plugin::new(router.patient(), role));
     // Once-per-host work is left to the host's own plugin.
     if role == Role::Host {
         tokio::spawn(driver::maintain(

@@ -20,6 +20,10 @@ const SECRETS: [&str; 2] = [PASSWORD, "NOTIFY_SOCKET"];
 /// Its contents were arguments of the first process, and some do not apply to the next.
 const ARGS: &str = "WEFT_ARGS";
 
+/// Marks a router that `weft launch` has put into the background, and one that stands by.
+pub(crate) const DETACHED: &str = "WEFT_DETACHED";
+pub(crate) const STANDING_BY: &str = "WEFT_STANDING_BY";
+
 /// Reads the arguments of `launch` again, or says what is wrong with them.
 pub type ReadAgain = fn() -> Result<LaunchArgs, String>;
 
@@ -49,6 +53,9 @@ pub(crate) fn same_again(password: Option<&Password>) -> Command {
         .args(without(&["--password-file", FOREGROUND], &given))
         .env("WEFT_FOREGROUND", "true")
         .env_remove("WEFT_PASSWORD_FILE")
+        .env_remove(STANDING_BY)
+        // What systemd has passed is used up.
+        .env_remove("LISTEN_PID")
         .env_remove(ARGS)
         .envs(password.map(|password| (PASSWORD, password.as_str())));
     command
@@ -72,6 +79,18 @@ pub(crate) fn companion<const N: usize>(words: [&str; N]) -> Command {
 pub(crate) fn start_over(password: Option<&Password>) -> anyhow::Error {
     let error = same_again(password).exec();
     anyhow::Error::from(error).context("cannot start the router over")
+}
+
+/// Re-executes the router to wait until it is needed again, which ends all its threads and closes all its files; returns
+/// only on failure.
+pub(crate) fn stand_by(password: Option<&Password>) -> anyhow::Error {
+    let error = same_again(password).env(STANDING_BY, "true").exec();
+    anyhow::Error::from(error).context("cannot stand by")
+}
+
+/// Whether systemd runs this process, and listens to it.
+pub(crate) fn is_service() -> bool {
+    env::var_os("NOTIFY_SOCKET").is_some()
 }
 
 /// The arguments without these flags and their values.

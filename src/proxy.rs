@@ -2,7 +2,7 @@
 //! starts it.
 //!
 //! It outlives the router, since shells that `weft env` pointed at it would otherwise lose Docker. A starting router
-//! replaces only a proxy of a different version. The proxy exits when another program replaces its socket.
+//! replaces only a proxy of a different version. The proxy exits when another program has replaced its socket, and its last call has ended.
 //!
 //! Its TCP ports do not outlive the router. The router holds the other end of the proxy's standard input, so the ports
 //! close however it ends, and the next router starts a proxy of its own for them.
@@ -46,11 +46,16 @@ pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
     let socket = socket_beside(&global.socket);
     let runtime = executor::new()?;
     let docker = daemon.0.clone();
-    let take = || Place::take(&socket, &docker);
-    let place = runtime.block_on(async { take() })?;
+    let take = || Place::take(&socket, &docker, false);
+    let is_of_router = std::env::var_os(STDIN_IS_ROUTER).is_some();
+    let place = runtime.block_on(async { Place::take(&socket, &docker, is_of_router) })?;
     info!(socket = %socket.display(), docker = %daemon, "serving Docker's API");
     let options = create_options(&args.flags)?;
-    let proxy = Arc::new(Proxy::new(daemon, Client::new(&global.socket), options));
+    let proxy = Arc::new(Proxy::new(
+        daemon,
+        Client::new(&global.socket).patient(),
+        options,
+    ));
     let (mut ports, mut paths) = (Vec::new(), Vec::new());
     for at in &args.flags.docker_host {
         match at.parse()? {
@@ -74,8 +79,16 @@ pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
                 }
             });
         }
+        let serve = async {
+            Arc::clone(&proxy).serve_at(place, take).await?;
+            // Each call that is under way holds it, and may be a container's terminal.
+            while Arc::strong_count(&proxy) > 1 {
+                tokio::time::sleep(DRAIN_POLL).await;
+            }
+            anyhow::Ok(())
+        };
         tokio::select! {
-            served = proxy.serve_at(place, take) => served?,
+            served = serve => served?,
             _ = stop.recv() => {}
             _ = interrupt.recv() => {}
         }
@@ -188,8 +201,11 @@ pub(crate) fn keep_running(router: &Path, args: &HostArgs, flags: &ProxyFlags) {
     });
     let router = router.to_owned();
     let keep = move || {
-        if let Some(proxy) = &proxy {
-            place::end_other(&proxy.socket, &proxy.flags);
+        if let Some(proxy) = proxy
+            .as_mut()
+            .filter(|proxy| place::is_other(&proxy.socket, &proxy.flags))
+        {
+            proxy.start();
         }
         let mut late = None;
         loop {
@@ -233,6 +249,11 @@ impl Keeper {
         {
             return;
         }
+        self.start();
+    }
+
+    /// Starts the proxy, in the place of one that is running.
+    fn start(&mut self) {
         let mut command = companion(["proxy", "--socket"]);
         command.arg(&self.router).args(&self.flags);
         command.stdin(Stdio::piped()).env(STDIN_IS_ROUTER, "1");
@@ -298,4 +319,5 @@ const DOCKER_HOST: &str = "WEFT_DOCKER_HOST";
 const STDIN_IS_ROUTER: &str = "WEFT_STDIN_IS_ROUTER";
 /// The check interval; each check costs a few system calls.
 const INTERVAL: Duration = Duration::from_secs(2);
+const DRAIN_POLL: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);

@@ -12,12 +12,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
-use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 use weft_linux::bridge_link;
 
-use crate::daemon::{Event, Handle};
+use crate::daemon::Handle;
+use crate::handover::Sockets;
+use crate::handover::gate::Gate;
 use crate::{http, socket};
 
 /// How often to check that the files exist.
@@ -37,12 +38,9 @@ impl RuntimeFiles {
     ///
     /// # Errors
     /// One of the files cannot be made; the error says which.
-    pub(crate) fn open(
-        socket: &Path,
-        state_dir: &Path,
-        inputs: &mpsc::Sender<Event>,
-    ) -> anyhow::Result<Self> {
-        let (serving, inode) = serve(socket, inputs)
+    pub(crate) fn open(socket: &Path, state_dir: &Path, api: Api) -> anyhow::Result<Self> {
+        let (serving, inode) = api
+            .serve(socket)
             .with_context(|| format!("cannot make the control socket {}", socket.display()))?;
         let pid_file = socket.with_file_name("weft.pid");
         write_pid(&pid_file).with_context(|| format!("cannot write {}", pid_file.display()))?;
@@ -54,7 +52,7 @@ impl RuntimeFiles {
             socket.to_owned(),
             pid_file.clone(),
             state_dir.to_owned(),
-            inputs.clone(),
+            api,
             serving,
             inode.clone(),
         ));
@@ -66,21 +64,43 @@ impl RuntimeFiles {
         })
     }
 
+    /// Removes the PID file, for a successor that is yet to start.
+    pub(crate) fn remove_pid(&self) {
+        let _ = fs::remove_file(&self.pid_file);
+    }
+
     /// Removes the files.
     pub(crate) fn close(self) {
         self.upkeep.abort();
         socket::remove(&self.socket, self.inode.load(Ordering::Relaxed));
-        let _ = fs::remove_file(&self.pid_file);
+        self.remove_pid();
     }
 }
 
-fn serve(path: &Path, inputs: &mpsc::Sender<Event>) -> io::Result<(JoinHandle<()>, u64)> {
-    let listener = socket::listen(path)?;
-    let inode = fs::symlink_metadata(path)?.ino();
-    Ok((
-        tokio::spawn(http::serve(listener, Handle(inputs.clone()))),
-        inode,
-    ))
+/// What the control socket is served with.
+pub(crate) struct Api {
+    pub(crate) daemon: Handle,
+    pub(crate) sockets: Sockets,
+    pub(crate) gate: Gate,
+}
+
+impl Api {
+    fn serve(&self, path: &Path) -> io::Result<(JoinHandle<()>, u64)> {
+        let (listener, kept) = self
+            .sockets
+            .open("api".to_owned(), || socket::listen(path)?.into_std())?;
+        // Callers are told which process called this last.
+        socket2::SockRef::from(&listener).listen(i32::MAX)?;
+        let listener = self
+            .gate
+            .guard(tokio::net::UnixListener::from_std(listener)?);
+        let (inode, daemon) = (fs::symlink_metadata(path)?.ino(), self.daemon.clone());
+        let serving = tokio::spawn(async move {
+            let _kept = kept;
+            http::serve(listener, daemon).await;
+        });
+        Ok((serving, inode))
+    }
 }
 
 fn write_pid(path: &Path) -> io::Result<()> {
@@ -92,7 +112,7 @@ async fn keep(
     socket: PathBuf,
     pid_file: PathBuf,
     state_dir: PathBuf,
-    inputs: mpsc::Sender<Event>,
+    api: Api,
     mut serving: JoinHandle<()>,
     inode: Arc<AtomicU64>,
 ) {
@@ -109,7 +129,7 @@ async fn keep(
         tokio::time::sleep(CHECK_INTERVAL).await;
         let mut done = Ok(());
         if is_gone(&socket) || socket::is_displaced(&socket) {
-            done = serve(&socket, &inputs).map(|(fresh, number)| {
+            done = api.serve(&socket).map(|(fresh, number)| {
                 info!(path = %socket.display(), "the control socket is gone: recreating it");
                 // Calls that are under way go on.
                 std::mem::replace(&mut serving, fresh).abort();
@@ -152,8 +172,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let place = dir.path().join("weft");
         let socket = place.join("weft.sock");
-        let (inputs, _node) = mpsc::channel(1);
-        let files = RuntimeFiles::open(&socket, dir.path(), &inputs).unwrap();
+        let (inputs, _node) = tokio::sync::mpsc::channel(1);
+        let api = Api {
+            daemon: Handle(inputs),
+            sockets: Sockets::default(),
+            gate: Gate::default(),
+        };
+        let files = RuntimeFiles::open(&socket, dir.path(), api).unwrap();
         fs::remove_file(&socket).unwrap();
         answers(&socket, "the socket was deleted").await;
         fs::remove_dir_all(&place).unwrap();

@@ -39,10 +39,11 @@ use weft_ipam::Saved;
 use weft_peer::state::Sections;
 pub(crate) use weft_peer::state::{
     AttachmentState, BindingState, ExposedState, History, Links, NameState, NetworkState,
-    PasswordState, SharedState, UserState, hex, unhex, unhex_key,
+    PasswordState, SharedState, UserState, unhex_key,
 };
 use weft_router::Identity;
 use weft_wire::Malformed;
+use weft_wire::hex::{hex, unhex};
 
 use crate::machine_identity::Machine;
 pub(crate) use launched::Launched;

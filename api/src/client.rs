@@ -14,6 +14,7 @@ mod service;
 use std::io::{Error as IoError, ErrorKind};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +25,7 @@ use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use weft_wire::NetworkKey;
 
 use crate::survey::{Located, Survey};
@@ -42,6 +43,8 @@ pub use error::CallError;
 #[derive(Debug, Clone)]
 pub struct Client {
     socket: PathBuf,
+    /// For a [patient](Self::patient) client: when a call last failed for lack of a router.
+    missed: Option<Arc<Mutex<Option<Instant>>>>,
 }
 
 /// The result of a call.
@@ -61,6 +64,17 @@ impl Client {
     pub fn new(socket: impl Into<PathBuf>) -> Self {
         Self {
             socket: values::socket(socket.into()),
+            missed: None,
+        }
+    }
+
+    /// A client for the start of containers: it waits five seconds for a router that is down, and repeats a call that
+    /// was cut off. Once it has waited in vain, the calls that follow closely fail at once.
+    #[must_use]
+    pub fn patient(&self) -> Self {
+        Self {
+            missed: Some(Arc::default()),
+            ..self.clone()
         }
     }
 
@@ -173,6 +187,15 @@ impl Client {
     /// Stop the router; containers keep their interfaces.
     pub async fn stop(&self) -> Called<()> {
         self.tell(Method::POST, routes::STOP, NOTHING).await
+    }
+
+    /// Have the router hand its work over to the one that listens on this abstract socket.
+    pub async fn hand_over(&self, socket: &str) -> Called<()> {
+        let request = crate::restart::HandOver {
+            socket: socket.to_owned(),
+        };
+        self.tell(Method::POST, routes::HANDOVER, Some(&request))
+            .await
     }
 
     /// Hand the router's address space to another peer, permanently.
@@ -309,6 +332,49 @@ impl Client {
     }
 
     async fn call(&self, method: Method, path: &str, body: Bytes, waits: Waits) -> Called<Bytes> {
+        let missed = || {
+            self.missed
+                .as_ref()
+                .map(|missed| missed.lock().unwrap_or_else(PoisonError::into_inner))
+        };
+        let is_patient =
+            missed().is_some_and(|missed| missed.is_none_or(|at| at.elapsed() > ABSENCE));
+        // A router that hands over cuts off the calls that wait for peers. Repeating those changes nothing.
+        let mut repeats = if is_patient || matches!(waits, Waits::Peers) {
+            MAX_REPEATS
+        } else {
+            0
+        };
+        let mut absent_since = None;
+        loop {
+            match self
+                .call_once(method.clone(), path, body.clone(), waits)
+                .await
+            {
+                Err(CallError::Broken { .. }) if repeats > 0 => repeats -= 1,
+                Err(error @ CallError::NotRunning { .. }) => {
+                    if !is_patient
+                        || absent_since.get_or_insert_with(Instant::now).elapsed() > ABSENCE
+                    {
+                        if let Some(mut missed) = missed() {
+                            *missed = Some(Instant::now());
+                        }
+                        return Err(error);
+                    }
+                    sleep(ABSENCE_POLL).await;
+                }
+                done => return done,
+            }
+        }
+    }
+
+    async fn call_once(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        waits: Waits,
+    ) -> Called<Bytes> {
         let stream = self
             .within(CONNECT_TIMEOUT, UnixStream::connect(&self.socket))
             .await?
@@ -459,6 +525,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum response size: a report of a thousand peers with their links is a few megabytes.
 const MAX_ANSWER: usize = 64 << 20;
+
+/// How long a patient client waits for a router, and how often it looks.
+const ABSENCE: Duration = Duration::from_secs(5);
+const ABSENCE_POLL: Duration = Duration::from_millis(20);
+/// How often a call that was cut off is repeated.
+const MAX_REPEATS: u32 = 3;
 
 #[cfg(test)]
 mod tests {

@@ -42,3 +42,10 @@ pub struct SuspendNames {
     #[serde(default)]
     pub of_engine: Vec<String>,
 }
+
+/// Asks a router to hand its work over to a new one. What the two then say to each other is not part of the API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandOver {
+    /// The name of the abstract unix socket on which the new router listens.
+    pub socket: String,
+}

@@ -75,6 +75,8 @@ pub const CONNECT: &str = "/connect";
 pub const FORGET: &str = "/forget";
 /// `POST`: 204, then the router exits.
 pub const STOP: &str = "/stop";
+/// `POST` with [`HandOver`]: 204, once the router has connected to its successor.
+pub const HANDOVER: &str = "/handover";
 /// `POST`: [`HandedOver`].
 pub const RESET_PREPARE: &str = "/reset-prepare";
 /// `DELETE`, by name or nickname: [`TakenOver`].

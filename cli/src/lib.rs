@@ -18,6 +18,7 @@ pub mod exit;
 pub mod flag_parsers;
 mod labels;
 mod output;
+pub mod relaunch;
 mod settings;
 pub mod status;
 mod suggestions;

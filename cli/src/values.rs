@@ -127,7 +127,7 @@ fn help(definition: Command, words: &[OsString]) -> Option<Error> {
 }
 
 /// The definition without any check of values; switches may have one, as in `--no-dns=false`.
-fn lenient(command: Command) -> Command {
+pub(crate) fn lenient(command: Command) -> Command {
     let command = command.mut_args(|arg| {
         let action = arg.get_action().clone();
         if matches!(action, ArgAction::Set | ArgAction::Append) {

@@ -191,6 +191,17 @@ impl Gossip {
         Ok(())
     }
 
+    /// Has others switch from our last run to this one only when they have all that is published by now. Call it before
+    /// the first message is handled.
+    pub fn complete_start(&mut self, now: Instant) {
+        let own = self.store.own(self.us);
+        let since = own.known().version;
+        if let Some(info) = own.get(PEER).flatten().map(str::to_owned) {
+            own.set(PEER, &info);
+            self.note_change(self.us, since, self.us.name, now);
+        }
+    }
+
     /// Withdraws our entry on `topic`, if there is one.
     ///
     /// Without [`Topic::Peer`] others consider us gone, whatever else we publish.
@@ -459,7 +470,7 @@ impl Gossip {
                 collected: 0,
             };
             let (since, sets) = state.writes_since(known);
-            if delta.add(run, ours, since, sets) {
+            if delta.add(run, ours, since, sets).is_some() {
                 neighbour.note_has(run, ours.version);
             }
         }

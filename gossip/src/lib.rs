@@ -24,6 +24,7 @@ mod clock;
 mod counters;
 mod engine;
 mod exchange;
+mod handover;
 mod key;
 mod links;
 mod message;
@@ -40,6 +41,7 @@ use weft_wire::PeerName;
 
 pub use counters::Counters;
 pub use engine::{DEBOUNCE, Event, Gossip, TICK};
+pub use handover::HandedGossip;
 pub use key::{EncodeEntryError, Entry, Kind, MAX_KEY, MAX_VALUE, Topic};
 pub use links::Links;
 pub use value::{

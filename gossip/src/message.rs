@@ -158,7 +158,7 @@ impl Delta {
         self.blocks.is_empty()
     }
 
-    /// Adds as much as fits of what a neighbour lacks of a run; returns whether anything was added.
+    /// Adds as much as fits of what a neighbour lacks of a run; returns up to which version, if anything was added.
     ///
     /// Each block says how far its run goes, so what is missing can be requested. The message says whether whole runs
     /// were left out.
@@ -168,10 +168,10 @@ impl Delta {
         ours: Known,
         since: u64,
         sets: impl Iterator<Item = Set<'a>>,
-    ) -> bool {
+    ) -> Option<u64> {
         let Some(mut room) = MAX_BODY.checked_sub(self.blocks.len() + BLOCK_LEN) else {
             self.more = true;
-            return false;
+            return None;
         };
         let mut body = Writer::new();
         let (mut until, mut last) = (ours.version, since);
@@ -192,7 +192,7 @@ impl Delta {
         }
         if until == since && until < ours.version {
             self.more = true;
-            return false;
+            return None;
         }
         let mut w = Writer::new();
         write_known(&mut w, run, ours);
@@ -200,7 +200,7 @@ impl Delta {
         write_number(&mut w, until);
         w.raw(&body.into_bytes()).u8(0);
         self.blocks.extend(w.into_bytes());
-        true
+        Some(until)
     }
 
     /// The bytes, ready for any neighbour.
@@ -390,7 +390,7 @@ mod tests {
             }).collect();
             let ours = Known { version, collected: 3 };
             let mut delta = Delta::default();
-            prop_assert!(delta.add(run, ours, since, sets.iter().copied()));
+            prop_assert!(delta.add(run, ours, since, sets.iter().copied()).is_some());
             let bytes = delta.into_bytes();
             prop_assert!(bytes.len() <= MAX_MESSAGE);
             read(&bytes, |read| {
@@ -429,7 +429,7 @@ mod tests {
         };
         let mut delta = Delta::default();
         let added: Vec<_> = (0..5)
-            .map(|n| delta.add(run(n), ours, 0, [set].into_iter()))
+            .map(|n| delta.add(run(n), ours, 0, [set].into_iter()).is_some())
             .collect();
         assert_eq!(added, [true, true, true, false, false]);
         let bytes = delta.into_bytes();

@@ -16,6 +16,7 @@
 //! `Withdrawn` was `Published`; no more than [`MAX_ENTRIES`] of a peer are shown.
 
 mod forwarders;
+mod handover;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +29,8 @@ use crate::key::{Entry, LINKS, PEER, Topic};
 use crate::run::{Known, Run};
 use crate::store::{State, Store, TOMBSTONE_LIFETIME};
 use crate::{Change, MAX_ENTRIES};
+
+pub(crate) use handover::HandedPeer;
 
 /// How long an unreachable peer is still shown. A router that restarts within this time keeps its
 /// names.

@@ -549,16 +549,17 @@ impl Allocator {
                 if pass.settling || pass.exhausted.contains(subnet) {
                     return None;
                 }
-                if let Some(addr) = self.returning.pick(*subnet, &pass.claimed) {
-                    return Some(Ok(self.give(container, addr, subnet.prefix())));
-                }
-                let us = self.config.us;
-                let own = &pass.usable;
-                let Some(addr) = self.space.pick(us, own, *subnet, &pass.claimed) else {
+                let unused = self
+                    .space
+                    .pick(self.config.us, &pass.usable, *subnet, &pass.claimed);
+                let Some(addr) = unused.or_else(|| self.returning.pick(*subnet, &pass.claimed))
+                else {
                     pass.exhausted.insert(*subnet);
                     return None;
                 };
-                self.space.set_cursor(addr);
+                if unused.is_some() {
+                    self.space.set_cursor(addr);
+                }
                 Some(Ok(self.give(container, addr, subnet.prefix())))
             }
             AddressRequest::Claim {

@@ -55,6 +55,7 @@ mod sync;
 pub use addr::{Addr, Cidr, CidrError, Unfit};
 pub use allocations::ContainerId;
 pub use allocator::Allocator;
+pub use allocator::lease::HandedLease;
 pub use allocator::status::WaitsFor;
 pub use allocator::status::{
     Conflict, Elector, Owner, PendingRequest, PendingTakeover, State, Status, Unsettled,

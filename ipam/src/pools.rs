@@ -29,6 +29,7 @@ use weft_wire::{Malformed, PeerName};
 use crate::addr::{Addr, Cidr, Unfit};
 use crate::allocations::ContainerId;
 use crate::allocator::Allocator;
+use crate::allocator::lease::HandedLease;
 use crate::digest::Digest;
 use crate::event::{Config, Event, Init};
 use crate::lease_rules::{Clock, Rules, Times};
@@ -319,6 +320,22 @@ impl Pools {
             allocator.handle_connected(neighbour, now);
         }
         self.open(neighbour);
+    }
+
+    /// The leases, for a successor that starts from the state as it is now.
+    pub fn leases(&self) -> Vec<HandedLease> {
+        let all = self.allocators.iter();
+        all.flat_map(|(pool, one)| one.lease.hand_over(*pool))
+            .collect()
+    }
+
+    /// Takes over the [`Self::leases`] of a predecessor.
+    pub fn resume_leases(&mut self, leases: &[HandedLease], now: Instant) {
+        for lease in leases {
+            if let Some(allocator) = self.allocators.get_mut(&lease.pool) {
+                allocator.lease.resume(lease, now);
+            }
+        }
     }
 
     /// A connection is gone.

@@ -9,22 +9,37 @@
 use std::time::{Duration, Instant};
 
 use rand_core::Rng;
+use serde::{Deserialize, Serialize};
 use weft_wire::control::{SessionKey, Suite};
 use weft_wire::packet::ReceiverIndex;
 
 use crate::dialling::backoff::spread;
 
 /// The session keys of one connection.
-#[derive(Debug)]
-pub(crate) struct Keys {
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Keys<Time = Instant> {
     suite: Suite,
     /// What we receive with, and when it was offered.
-    receiving: Option<(ReceiverIndex, Instant)>,
-    retiring: Vec<(ReceiverIndex, Instant)>,
+    receiving: Option<(ReceiverIndex, Time)>,
+    retiring: Vec<(ReceiverIndex, Time)>,
     /// When the next key is offered anyway.
-    rekey_at: Instant,
+    rekey_at: Time,
     /// The peer has offered a key, so we can send.
     can_send: bool,
+}
+
+impl<Time: Copy> Keys<Time> {
+    /// The same by another clock, for a handover.
+    pub(crate) fn by_clock<New>(&self, convert: impl Fn(Time) -> New) -> Keys<New> {
+        let timed = |(receiver, at)| (receiver, convert(at));
+        Keys {
+            suite: self.suite,
+            receiving: self.receiving.map(timed),
+            retiring: self.retiring.iter().copied().map(timed).collect(),
+            rekey_at: convert(self.rekey_at),
+            can_send: self.can_send,
+        }
+    }
 }
 
 impl Keys {

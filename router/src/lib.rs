@@ -54,5 +54,5 @@ pub use dialling::targets::{ParseTargetError, Target, TargetStatus};
 pub use event::{Event, FastDatapathEvent};
 pub use fast_datapath::{Datapath, DatapathStatus};
 pub use identity::{Identity, PasswordId, Psk, PskError};
-pub use router::{PeerInfo, Router, SendError};
+pub use router::{HandedRouter, PeerInfo, Router, SendError};
 pub use status::{ConnectionState, ConnectionStatus, OwnLink};

@@ -6,15 +6,19 @@ use std::sync::Arc;
 
 use tracing::debug;
 use weft_dataplane::{
-    Activity, ByPeer, Counters, DataPlane, Destinations, Egress, Forwarding, GotResponse,
+    Activity, ByPeer, Counters, DataPlane, Destinations, Egress, Forwarding, GotResponse, Numbers,
     PeerRoute, Receiver, Report, Taps,
 };
 use weft_linux::reconcile::Kernel;
+use weft_linux::tap::Tap;
 use weft_peer::{Input, Now, Peer};
 use weft_router::frames::macs::bindings::BindingView;
 use weft_router::frames::session::{RecvSession, SendSession};
 use weft_router::{ConnId, Event};
 use weft_wire::PeerName;
+use weft_wire::packet::ReceiverIndex;
+
+use crate::handover::{Sending, Session, Sessions};
 
 /// The data plane, and what it has for each connection.
 pub(crate) struct Forwarder {
@@ -40,6 +44,120 @@ impl Forwarder {
             taps: Arc::default(),
             is_stale: true,
         }
+    }
+
+    /// Starts the data plane, with a predecessor's sessions if there are any.
+    pub(crate) fn start(&mut self, sessions: Sessions, peer: &Peer, kernel: &Kernel) {
+        for Sending {
+            session,
+            remote,
+            source,
+            limit,
+            joins,
+        } in sessions.sending
+        {
+            let Session {
+                conn,
+                peer,
+                receiver,
+                state,
+            } = session;
+            if let Some(session) = SendSession::resume(receiver, &state).map(Arc::new) {
+                let activity = self.activity.entry(conn).or_default().clone();
+                self.sessions.insert(
+                    conn,
+                    Egress {
+                        conn,
+                        peer,
+                        session,
+                        remote,
+                        limit,
+                        joins,
+                        activity,
+                    },
+                );
+                self.data.set_source_for(remote, source);
+            }
+        }
+        for Session {
+            conn,
+            peer,
+            receiver,
+            state,
+        } in sessions.receiving
+        {
+            if let Some(session) = RecvSession::resume(&state) {
+                self.install_receive(conn, peer, receiver, session);
+            }
+        }
+        self.refresh(peer, kernel);
+        self.data.start(Numbers {
+            flood: sessions.next_flood,
+            split: sessions.next_split,
+        });
+    }
+
+    /// Ends the data plane, and gives its sessions away.
+    pub(super) fn hand_over(&mut self) -> Sessions {
+        let numbers = self.data.halt();
+        let sending = self.sessions.values().map(|egress| {
+            let (receiver, state) = egress.session.hand_over();
+            Sending {
+                session: Session {
+                    conn: egress.conn,
+                    peer: egress.peer,
+                    receiver,
+                    state,
+                },
+                remote: egress.remote,
+                source: self.data.source_for(egress.remote),
+                limit: egress.limit,
+                joins: egress.joins,
+            }
+        });
+        Sessions {
+            next_flood: numbers.flood,
+            next_split: numbers.split,
+            sending: sending.collect(),
+            receiving: self.data.map_receivers(
+                |receiver,
+                 Receiver {
+                     conn,
+                     peer,
+                     session,
+                     ..
+                 }| Session {
+                    conn: *conn,
+                    peer: *peer,
+                    receiver,
+                    state: session.hand_over(),
+                },
+            ),
+        }
+    }
+
+    /// The default network's TAP.
+    pub(super) fn tap(&self) -> Arc<Tap> {
+        self.data.tap().clone()
+    }
+
+    fn install_receive(
+        &mut self,
+        conn: ConnId,
+        peer: PeerName,
+        index: ReceiverIndex,
+        session: RecvSession,
+    ) {
+        let activity = self.activity.entry(conn).or_default().clone();
+        self.data.install(
+            index,
+            Receiver {
+                conn,
+                peer,
+                session,
+                activity,
+            },
+        );
     }
 
     pub(super) fn counters(&self) -> &Counters {
@@ -78,16 +196,11 @@ impl Forwarder {
                 self.is_stale = true;
             }
             Event::InstallReceive { conn, peer, key } => {
-                let session = RecvSession::new(key.suite, &key.key);
-                let activity = self.activity.entry(conn).or_default().clone();
-                self.data.install(
+                self.install_receive(
+                    conn,
+                    peer,
                     key.receiver,
-                    Receiver {
-                        conn,
-                        peer,
-                        session,
-                        activity,
-                    },
+                    RecvSession::new(key.suite, &key.key),
                 );
             }
             Event::RetireReceive { receiver } => self.data.retire(receiver),

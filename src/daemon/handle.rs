@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use weft_peer::{Answer, Failure, Input, Now, Peer, Pending};
 use weft_router::ConnId;
 
-use super::Daemon;
+use super::{Daemon, Ending};
 
 /// Something for the event loop's mailbox.
 pub(crate) enum Event {
@@ -30,8 +30,8 @@ pub(crate) enum Event {
     Closed { conn: ConnId, why: String },
     /// A function to run in the loop.
     Call(Call),
-    /// A signal, or `weft stop`, ends the router.
-    Stop,
+    /// The loop is to end.
+    End(Ending),
 }
 
 type Call = Box<dyn FnOnce(&mut Daemon, Now) + Send>;
@@ -119,9 +119,9 @@ impl Handle {
     }
 
     /// Ends the router.
-    pub(crate) async fn stop(&self) {
+    pub(crate) async fn end(&self, how: Ending) {
         // It may be stopping already.
-        let _ = self.0.send(Event::Stop).await;
+        let _ = self.0.send(Event::End(how)).await;
     }
 }
 

@@ -13,6 +13,8 @@ use weft_router::{ConnId, Event as RouterEvent};
 
 use super::Forwarder;
 use super::streams::Streams;
+use crate::handover::Sockets;
+use crate::handover::gate::Gate;
 use crate::kubernetes::Kubernetes;
 use crate::resolver::{AddressNetworks, Reach, Resolver};
 use crate::state::{Writer, neighbours};
@@ -27,6 +29,8 @@ pub(crate) struct Io {
     pub(crate) kubernetes: Option<Kubernetes>,
     pub(crate) state_dir: PathBuf,
     pub(crate) waiting: Waiting,
+    pub(crate) sockets: Sockets,
+    pub(crate) gate: Gate,
 }
 
 /// A condition on the peer.
@@ -92,7 +96,10 @@ impl Io {
                 );
                 self.resolver.as_ref()?.set_address_networks(networks);
             }
-            Effect::Names => self.resolver.as_ref()?.set_names(peer.resolvable_names()),
+            Effect::Names => self
+                .resolver
+                .as_ref()?
+                .set_names(peer.resolvable_names(), peer.awaits_names()),
             Effect::Clients(clients) => self.resolver.as_ref()?.set_clients(clients),
         }
         None

@@ -8,9 +8,9 @@ mod handle;
 mod io;
 pub(crate) mod settings;
 pub(crate) mod streams;
+mod succession;
 mod watchdog;
 
-use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
@@ -25,9 +25,11 @@ use weft_wire::Nickname;
 pub(crate) use self::forwarding::{Forwarder, dns_address};
 pub(crate) use self::handle::{Event, Handle};
 pub(crate) use self::io::{Io, Waiting};
+pub(crate) use self::succession::{Succession, inherited_taps};
 use self::watchdog::Turns;
 use crate::clock::now;
 use crate::config::host_name;
+use crate::handover::Successor;
 use crate::kubernetes::Kubernetes;
 use crate::machine_identity::AnotherMachine;
 use crate::metrics::{self, Counts};
@@ -50,6 +52,16 @@ pub(crate) struct Daemon {
     sources: Sources,
     sampling: Interval,
     turns: Turns,
+    ending: Option<Ending>,
+}
+
+/// Why the loop is to end.
+#[derive(Debug)]
+pub(crate) enum Ending {
+    /// A signal, or `weft stop`.
+    Stop,
+    /// Another router is to take over.
+    Handover(Successor),
 }
 
 /// Where inputs come from, beside the disk and Kubernetes.
@@ -70,6 +82,7 @@ impl Daemon {
             sources,
             sampling,
             turns: Turns::new(Instant::now()),
+            ending: None,
         };
         daemon.follow_cluster(now());
         daemon
@@ -79,8 +92,7 @@ impl Daemon {
     pub(crate) async fn prepare(&mut self) -> Result<(), AnotherMachine> {
         let begun = Instant::now();
         while !self.peer.is_applied(Part::Links) && begun.elapsed() < PATIENCE {
-            // Nobody can stop the router yet.
-            let _ = self.turn().await?;
+            self.turn().await?;
         }
         self.execute();
         let bridge = |network| {
@@ -102,18 +114,21 @@ impl Daemon {
         Ok(())
     }
 
-    /// Runs until somebody stops the router.
+    /// Runs until somebody stops or replaces the router.
     ///
     /// # Errors
     /// The state turns out to be a copy. No farewell is sent then: peers would attribute it to the host that owns this name.
-    pub(crate) async fn run(mut self) -> Result<(), AnotherMachine> {
-        while self.turn().await?.is_continue() {}
-        self.stop().await;
-        Ok(())
+    pub(crate) async fn run(&mut self) -> Result<Ending, AnotherMachine> {
+        loop {
+            match self.ending.take() {
+                Some(ending) => return Ok(ending),
+                None => self.turn().await?,
+            }
+        }
     }
 
-    /// Breaks if the router is to stop.
-    async fn turn(&mut self) -> Result<ControlFlow<()>, AnotherMachine> {
+    /// Nothing is lost if it is cancelled.
+    async fn turn(&mut self) -> Result<(), AnotherMachine> {
         self.execute();
         let (deadline, _) = self.peer.poll_timeout(now());
         self.turns.end(Instant::now());
@@ -131,9 +146,7 @@ impl Daemon {
         let now = now();
         self.turns.begin(now.instant);
         for event in events {
-            if self.handle_event(event, now).is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
+            self.handle_event(event, now);
         }
         for report in traffic {
             self.io.forwarder.handle_report(report, &mut self.peer, now);
@@ -153,7 +166,7 @@ impl Daemon {
         if deadline <= now.instant {
             self.peer.handle(Input::Timeout, now);
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     }
 
     /// Carries out effects until there are none.
@@ -167,9 +180,12 @@ impl Daemon {
         self.io.finish_round(&self.peer);
     }
 
-    fn handle_event(&mut self, event: Event, now: Now) -> ControlFlow<()> {
+    fn handle_event(&mut self, event: Event, now: Now) {
         match event {
-            Event::Stop => return ControlFlow::Break(()),
+            Event::End(Ending::Handover(successor)) if self.ending.is_some() => {
+                successor.refuse("it is being stopped or replaced already");
+            }
+            Event::End(ending) => self.ending = Some(ending),
             Event::Call(call) => call(self, now),
             Event::Accepted { stream, remote } => {
                 if let Some(conn) = self.peer.accept(remote, now) {
@@ -186,7 +202,6 @@ impl Daemon {
             Event::Bytes { conn, bytes } => self.peer.handle(Input::Bytes(conn, bytes), now),
             Event::Closed { conn, why } => self.peer.handle(self.io.close(conn, why), now),
         }
-        ControlFlow::Continue(())
     }
 
     fn handle_outcome(&mut self, outcome: Outcome, now: Now) -> Result<(), AnotherMachine> {
@@ -210,6 +225,8 @@ impl Daemon {
     }
 
     fn sample(&mut self, now: Now) {
+        // A loop that hangs stops feeding the service manager's watchdog.
+        let _ = sd_notify::notify(&[sd_notify::NotifyState::Watchdog]);
         let mut inputs = self.io.forwarder.traffic();
         for (conn, ip) in self.io.streams.stranded() {
             inputs.push(self.io.close(
@@ -229,24 +246,26 @@ impl Daemon {
         }
     }
 
-    /// Shuts down cleanly: peers are notified at once, and the state records a clean stop.
-    async fn stop(mut self) {
+    /// Shuts down cleanly, and records that in the state. Only a host that is being reset tells its peers.
+    pub(crate) async fn stop(mut self) {
         info!("stopping");
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
-        // Pending address messages are sent before the farewell.
+        // Pending address messages are sent first.
         self.peer.begin_stop();
         self.wait_for_disk().await;
-        self.peer.say_farewell(now());
-        self.execute();
-        while self.peer.mesh().has_events() {
+        if self.peer.is_leaving() {
+            self.peer.say_farewell(now());
             self.execute();
+            while self.peer.mesh().has_events() {
+                self.execute();
+            }
+            // The farewell leaves by the connections, so they are closed after it was handed out.
+            sleep(Duration::from_millis(100)).await;
+            self.peer.shut_down(now());
+            self.wait_for_disk().await;
         }
-        // The farewell leaves by the connections, so they are closed after it was handed out.
-        sleep(Duration::from_millis(100)).await;
-        self.peer.shut_down(now());
-        self.wait_for_disk().await;
         drop(self.sources);
-        // Peers know that we are stopping, and nothing would maintain the list of hosts that may send to the VXLAN.
+        // The connections send what is queued meanwhile.
         tokio::join!(self.io.kernel.stop(), sleep(Duration::from_millis(50)));
         if let Some(resolver) = self.io.resolver {
             resolver.end().await;

@@ -7,12 +7,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -47,6 +46,7 @@ pub(crate) struct Streams {
 }
 
 struct Stream {
+    socket: Arc<TcpStream>,
     writer: mpsc::UnboundedSender<Vec<u8>>,
     queued: Arc<AtomicUsize>,
     reader: JoinHandle<()>,
@@ -110,14 +110,15 @@ impl Streams {
         let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(USER_TIMEOUT));
         let local = stream.local_addr().ok();
         let local = local.map(|local| local.ip().to_canonical());
-        let (read, write) = stream.into_split();
+        let socket = Arc::new(stream);
         let (writer, queue) = mpsc::unbounded_channel();
         let queued = Arc::new(AtomicUsize::new(0));
-        let reader = tokio::spawn(read_all(conn, read, self.inputs.clone()));
-        tokio::spawn(write_all(write, queue, queued.clone()));
+        let reader = tokio::spawn(read_all(conn, socket.clone(), self.inputs.clone()));
+        tokio::spawn(write_all(socket.clone(), queue, queued.clone()));
         self.open.insert(
             conn,
             Stream {
+                socket,
                 writer,
                 queued,
                 reader,
@@ -140,6 +141,17 @@ impl Streams {
         }
         let _ = stream.writer.send(bytes);
         Ok(())
+    }
+
+    /// Whether the kernel has all that was sent.
+    pub(crate) fn are_flushed(&self) -> bool {
+        self.open.keys().all(|conn| self.flushed(*conn).is_some())
+    }
+
+    /// A stream's socket, if the kernel has all that was sent to it. What was read from it is in the mailbox.
+    pub(crate) fn flushed(&self, conn: ConnId) -> Option<BorrowedFd<'_>> {
+        let stream = self.open.get(&conn)?;
+        (stream.queued.load(Ordering::Relaxed) == 0).then(|| stream.socket.as_fd())
     }
 
     /// Streams whose local address this host no longer has; nothing will arrive on them.
@@ -208,15 +220,16 @@ fn socket_for(addr: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Binds the control port.
-pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
+/// Binds the control port, `beside` a socket that has it at another address if so.
+pub(crate) fn listen(addr: SocketAddr, beside: bool) -> io::Result<std::net::TcpListener> {
     let socket = socket_for(addr)?;
     if addr.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
         socket2::SockRef::from(&socket).set_only_v6(false)?;
     }
     socket.set_reuseaddr(true)?;
+    socket.set_reuseport(beside)?;
     socket.bind(addr)?;
-    socket.listen(128)
+    socket.listen(128)?.into_std()
 }
 
 /// Hands every accepted stream to the daemon.
@@ -299,35 +312,41 @@ async fn connect_one(address: SocketAddr, source: Option<IpAddr>) -> io::Result<
     socket.connect(address).await
 }
 
-async fn read_all(conn: ConnId, mut stream: OwnedReadHalf, inputs: mpsc::Sender<Event>) {
+async fn read_all(conn: ConnId, stream: Arc<TcpStream>, inputs: mpsc::Sender<Event>) {
     let mut buffer = vec![0; READ_BUFFER];
     let why = loop {
-        match stream.read(&mut buffer).await {
+        if let Err(error) = stream.readable().await {
+            break error.to_string();
+        }
+        // Room first: bytes that waited here would be lost in a handover.
+        let Ok(room) = inputs.reserve().await else {
+            return;
+        };
+        match stream.try_read(&mut buffer) {
             Ok(0) => break "the other side closed the connection".to_owned(),
             Ok(n) => {
                 let bytes = buffer.get(..n).unwrap_or_default().to_vec();
-                if inputs.send(Event::Bytes { conn, bytes }).await.is_err() {
-                    return;
-                }
+                room.send(Event::Bytes { conn, bytes });
             }
-            Err(e) => break e.to_string(),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => break error.to_string(),
         }
     };
     let _ = inputs.send(Event::Closed { conn, why }).await;
 }
 
 async fn write_all(
-    mut stream: OwnedWriteHalf,
+    stream: Arc<TcpStream>,
     mut queue: mpsc::UnboundedReceiver<Vec<u8>>,
     queued: Arc<AtomicUsize>,
 ) {
     while let Some(bytes) = queue.recv().await {
         let written = if queue.is_closed() {
-            timeout(LINGER, stream.write_all(&bytes))
+            timeout(LINGER, write(&stream, &bytes))
                 .await
                 .unwrap_or(Err(io::ErrorKind::TimedOut.into()))
         } else {
-            stream.write_all(&bytes).await
+            write(&stream, &bytes).await
         };
         queued.fetch_sub(bytes.len(), Ordering::Relaxed);
         if written.is_err() {
@@ -335,7 +354,19 @@ async fn write_all(
             return;
         }
     }
-    let _ = timeout(LINGER, stream.shutdown()).await;
+    let _ = socket2::SockRef::from(&*stream).shutdown(std::net::Shutdown::Write);
+}
+
+async fn write(stream: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        stream.writable().await?;
+        match stream.try_write(bytes) {
+            Ok(len) => bytes = bytes.get(len..).unwrap_or_default(),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -18,14 +18,14 @@ use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use axum::serve::Listener;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use weft_api::{Report, report};
 
 use weft_peer::Failure;
@@ -36,8 +36,6 @@ use super::Refusal;
 const MAX_CONNECTIONS: usize = 64;
 /// How old an answer may be.
 const CACHE_LIFETIME: Duration = Duration::from_secs(1);
-/// The pause after running out of file descriptors for a connection.
-const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// The most peers that the page draws with their connections: `MANY` there.
 const MOST_LINKED: usize = 100;
@@ -90,7 +88,11 @@ struct Connection {
 }
 
 /// Answers until this future is dropped.
-pub(crate) async fn serve(listener: TcpListener, pages: Router, addr: SocketAddr) {
+pub(crate) async fn serve(
+    mut listener: impl Listener<Addr = SocketAddr>,
+    pages: Router,
+    addr: SocketAddr,
+) {
     let pages = pages
         .layer(middleware::from_fn_with_state(Recent::default(), recent))
         .layer(middleware::from_fn(flows_stay_here))
@@ -99,10 +101,7 @@ pub(crate) async fn serve(listener: TcpListener, pages: Router, addr: SocketAddr
         }));
     let (mut connections, mut oldest_first) = (JoinSet::new(), VecDeque::<Connection>::new());
     loop {
-        let Ok((stream, from)) = listener.accept().await else {
-            sleep(ERROR_PAUSE).await;
-            continue;
-        };
+        let (stream, from) = listener.accept().await;
         while connections.try_join_next().is_some() {}
         oldest_first.retain(|connection| !connection.task.is_finished());
         if oldest_first.len() >= MAX_CONNECTIONS {
@@ -217,6 +216,7 @@ mod tests {
     use axum::routing::get;
     use serde_json::json;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
     use tokio::net::{TcpSocket, TcpStream};
 
     use super::*;

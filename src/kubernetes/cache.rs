@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tracing::warn;
 
-use super::view::{NamespaceInfo, View, read_policy};
+use super::view::{NamespaceInfo, NodeInfo, View, read_policy};
 use crate::state::private_file;
 
 /// `weft reset` deletes both.
@@ -64,7 +64,9 @@ impl From<&View> for SavedView {
             manifest: info.policy.to_json(),
         });
         Self {
-            nodes: nodes.map(|((_, name), ip)| (name.clone(), *ip)).collect(),
+            nodes: nodes
+                .map(|((_, name), info)| (name.clone(), info.address))
+                .collect(),
             namespaces: namespaces
                 .map(|((_, name), info)| (name.clone(), info.clone()))
                 .collect(),
@@ -87,7 +89,15 @@ impl From<SavedView> for View {
             nodes: Arc::new(
                 kept.nodes
                     .into_iter()
-                    .map(|(n, ip)| (name(n), ip))
+                    .map(|(n, address)| {
+                        (
+                            name(n),
+                            NodeInfo {
+                                address,
+                                is_ready: true,
+                            },
+                        )
+                    })
                     .collect(),
             ),
             namespaces: Arc::new(

@@ -20,8 +20,7 @@ type Map<T> = Arc<BTreeMap<Name, T>>;
 /// All mirrored state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
-    /// Where each node is reached by the others.
-    pub(crate) nodes: Map<Option<IpAddr>>,
+    pub(crate) nodes: Map<NodeInfo>,
     /// The pods of this node.
     pub(crate) pods: Map<PodInfo>,
     pub(crate) namespaces: Map<NamespaceInfo>,
@@ -49,6 +48,14 @@ pub(super) struct SyncState {
     is_listed: bool,
     /// Since when no changes are received, and why.
     fault: Option<(Instant, String)>,
+}
+
+/// A node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct NodeInfo {
+    /// Where it is reached by the others.
+    pub(super) address: Option<IpAddr>,
+    pub(super) is_ready: bool,
 }
 
 /// A pod of this node.
@@ -182,6 +189,10 @@ impl View {
             }
         }
         ClusterView {
+            has_ready_others: self
+                .nodes
+                .iter()
+                .any(|((_, name), info)| info.is_ready && *name != node),
             server,
             node,
             id: system
@@ -190,7 +201,7 @@ impl View {
             nodes: self
                 .nodes
                 .iter()
-                .map(|((_, name), address)| (name.clone(), *address))
+                .map(|((_, name), info)| (name.clone(), info.address))
                 .collect(),
             nodes_unknown: (!has_nodes).then(|| self.why_unknown(&[Kind::Nodes])),
             are_nodes_current: self.is_current(Kind::Nodes),
@@ -211,11 +222,14 @@ fn name(object: &impl Object) -> Name {
 }
 
 impl Mirrored for Node {
-    type Info = Option<IpAddr>;
+    type Info = NodeInfo;
     const KIND: Kind = Kind::Nodes;
 
     fn info(self) -> Option<Self::Info> {
-        Some(self.internal_ip())
+        Some(NodeInfo {
+            address: self.internal_ip(),
+            is_ready: self.is_ready(),
+        })
     }
 
     fn all(view: &mut View) -> &mut Map<Self::Info> {

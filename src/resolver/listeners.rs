@@ -24,7 +24,8 @@ use weft_linux::{Netlink, NetlinkError};
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::StartError;
-use super::service::{Origin, Service, Sockets};
+use super::service::{Mode, Origin, Service};
+use super::sockets::Pair;
 
 /// The clients that must be able to reach the resolver.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -135,6 +136,12 @@ impl Places {
         found: watch::Sender<Found>,
     ) {
         loop {
+            let service = &self.means.service;
+            // Links and tables are the other router's meanwhile.
+            tokio::select! {
+                () = service.until(|mode| mode == Mode::Serving) => {}
+                () = async { while plans.changed().await.is_ok() {} } => break,
+            }
             let Plan { number, reach } = plans.borrow_and_update().clone();
             let trouble = self.look(&reach).await;
             let before = found.send_replace(Found {
@@ -145,16 +152,14 @@ impl Places {
                 warn!("{new}");
             }
             tokio::select! {
-                changed = plans.changed() => if changed.is_err() {
-                    // Somebody else may answer there from now on.
-                    if !self.also.is_empty() {
-                        self.redirection.end().await;
-                    }
-                    return;
-                },
+                changed = plans.changed() => if changed.is_err() { break },
                 () = sleep(CHECK_INTERVAL) => {}
                 () = self.disturbed() => {}
             }
+        }
+        // Somebody else may answer there from now on.
+        if !self.also.is_empty() {
+            self.redirection.end().await;
         }
     }
 
@@ -231,7 +236,13 @@ impl Means {
         address: SocketAddr,
         bridge: Option<(&String, &Arc<NetworkKey>)>,
     ) -> Result<JoinSet<()>, StartError> {
-        let sockets = Sockets::open(address, bridge.map(|(link, _)| link.as_str()))?;
+        let (all, link) = (&self.service.sockets, bridge.map(|(link, _)| link.as_str()));
+        let name = format!("{address} on {} ", link.unwrap_or("*"));
+        let sockets = match Pair::inherit(all, &name).pop() {
+            Some((_, sockets)) => sockets,
+            None => Pair::open(address, link)?,
+        };
+        let sockets = sockets.keep(all, &name).map_err(StartError::Thread)?;
         let network = bridge.map(|(_, network)| network.clone());
         let mut tasks = JoinSet::new();
         let served = self.service.serve(sockets, network, &mut tasks);
@@ -311,15 +322,41 @@ impl Means {
     async fn open(&self, side: Side, network: Origin, mac: MacAddr) -> anyhow::Result<Place> {
         let addr = *self.listen.ip();
         let ports = BTreeSet::from([self.listen.port(), PORT]);
-        let sockets = move || {
-            let sockets = ports
-                .iter()
-                .map(|port| Sockets::open((addr, *port).into(), None));
-            sockets.collect::<Result<Vec<_>, _>>()
+        let (all, prefix) = (
+            &self.service.sockets,
+            match &side {
+                Side::Host => "station host ".to_owned(),
+                Side::Bridge(bridge) => format!("station on {bridge} "),
+            },
+        );
+        let wanted: Vec<SocketAddr> = ports.into_iter().map(|port| (addr, port).into()).collect();
+        let (links, inherited): (Vec<_>, Vec<_>) = Pair::inherit(all, &prefix).into_iter().unzip();
+        let station = match links.first().and_then(|name| name.split(' ').next()) {
+            Some(link) => {
+                let found = inherited
+                    .iter()
+                    .filter_map(|pair| pair.udp.local_addr().ok());
+                Station::inherit(
+                    &self.netlink,
+                    link,
+                    side.clone(),
+                    addr,
+                    found.eq(wanted.clone()),
+                )
+                .await
+            }
+            None => None,
         };
-        let (station, sockets) = Station::open(side, addr, mac, sockets).await?;
+        let (station, sockets) = match station {
+            Some(station) => (station, Ok(inherited)),
+            None => {
+                let listen = move || wanted.into_iter().map(|at| Pair::open(at, None)).collect();
+                Station::open(side, addr, mac, listen).await?
+            }
+        };
         let mut tasks = JoinSet::new();
-        for sockets in sockets? {
+        for (number, sockets) in sockets?.into_iter().enumerate() {
+            let sockets = sockets.keep(all, &format!("{prefix}{} {number}", station.link()))?;
             self.service.serve(sockets, network.clone(), &mut tasks)?;
         }
         Ok(Place {

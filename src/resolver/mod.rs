@@ -6,7 +6,7 @@
 //!
 //! The resolver has its own thread, so a flood of queries does not delay the event loop, and the event loop does not delay queries.
 //!
-//! `listeners` decides where to listen, `service` serves queries, `upstream` queries the upstream servers,
+//! `listeners` decides where to listen, `sockets` opens those places, `service` serves queries, `upstream` queries the upstream servers,
 //! `quota` enforces the limits, and `address_networks` picks the addresses that a client can reach.
 
 pub(crate) mod address;
@@ -15,6 +15,7 @@ mod listeners;
 mod outcome;
 mod quota;
 mod service;
+mod sockets;
 mod tcp;
 mod upstream;
 
@@ -22,6 +23,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -38,7 +40,8 @@ pub(crate) use self::address_networks::AddressNetworks;
 pub(crate) use self::listeners::Reach;
 use self::listeners::{Found, Places, Plan};
 pub(crate) use self::outcome::Outcome;
-use self::service::Service;
+use self::service::{Mode, Service};
+use crate::handover::Sockets;
 
 /// DNS settings.
 #[derive(Debug, Clone)]
@@ -78,9 +81,10 @@ impl Resolver {
     pub(crate) fn start(
         config: DnsConfig,
         table: Arc<ArcSwap<NameTable>>,
+        sockets: Sockets,
     ) -> Result<Self, StartError> {
         let (listen, also_listen) = (config.listen, config.also_listen.clone());
-        let service = Arc::new(Service::new(config, table)?);
+        let service = Arc::new(Service::new(config, table, sockets)?);
         let (plan, plans) = watch::channel(Plan::default());
         let (findings, found) = watch::channel(Found::default());
         let (started, outcome) = mpsc::channel();
@@ -114,14 +118,18 @@ impl Resolver {
     /// Sets the bridges from which the resolver is reachable. Takes effect asynchronously; failures are retried. Returns
     /// whether they are other than before.
     pub(crate) fn set_reach(&self, reach: Reach) -> bool {
-        self.plan.send_if_modified(|plan| {
+        let is_new = self.plan.send_if_modified(|plan| {
             let changed = plan.reach != reach;
             if changed {
                 plan.number += 1;
                 plan.reach = reach;
             }
             changed
-        })
+        });
+        self.service
+            .mode
+            .send_if_modified(|mode| std::mem::replace(mode, Mode::Serving) != Mode::Serving);
+        is_new
     }
 
     /// Whether the resolver has processed the latest plan, or has ended.
@@ -154,9 +162,24 @@ impl Resolver {
         let _ = timeout(LISTEN_TIMEOUT, ended).await;
     }
 
-    /// Replaces the names that it answers from.
-    pub(crate) fn set_names(&self, names: NameTable) {
+    /// Reads no more queries, and waits for the answers to those that it has read. What leads queries to the resolver
+    /// stays if the successor `is_running`.
+    pub(crate) async fn hand_over(self, is_running: bool) {
+        self.service.mode.send_replace(Mode::Draining);
+        let _ = timeout(DRAIN_TIMEOUT, self.service.busy.closed()).await;
+        if is_running {
+            std::mem::forget(self);
+        } else {
+            self.end().await;
+        }
+    }
+
+    /// Replaces the names that it answers from. While `more_are_awaited`, a query for any other waits.
+    pub(crate) fn set_names(&self, names: NameTable, more_are_awaited: bool) {
         self.service.table.store(Arc::new(names));
+        self.service
+            .awaits_names
+            .store(more_are_awaited, Ordering::SeqCst);
     }
 
     /// Updates the data used to answer with addresses in the client's network.
@@ -241,6 +264,9 @@ fn is_link_local(ip: IpAddr) -> bool {
 
 /// How long the event loop waits until the resolver listens on a new bridge, or has ended.
 const LISTEN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long a router that was replaced waits for upstream servers.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests;

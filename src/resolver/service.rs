@@ -4,27 +4,30 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
-use socket2::{Socket, Type};
 use tokio::io::BufReader;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
-use weft_dns::{Answer, Client, Domain, NameTable, Transport, View, answer, failure};
+use weft_dns::{Answer, Client, Domain, NameTable, Transport, Verdict, View, answer, failure};
 use weft_wire::NetworkKey;
 
 use super::address_networks::AddressNetworks;
 use super::outcome::{Counters, Outcome};
 use super::quota::{Place, Quota};
+use super::sockets::Pair;
 use super::tcp::{read_message, write_message};
 use super::upstream::Upstream;
 use super::{DnsConfig, StartError};
+use crate::handover::Sockets;
 
 /// What all tasks share.
 pub(super) struct Service {
@@ -41,6 +44,22 @@ pub(super) struct Service {
     flights: Quota,
     connections: Quota,
     pub(super) counters: Counters,
+    /// Whether the names of other hosts are still to arrive. A client would remember being told that there is none.
+    pub(super) awaits_names: AtomicBool,
+    pub(super) sockets: Sockets,
+    pub(super) mode: watch::Sender<Mode>,
+    /// Each task that serves a socket holds a receiver.
+    pub(super) busy: watch::Sender<()>,
+}
+
+/// Whether queries are read. In a handover two routers share the sockets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// The predecessor reads them.
+    Waiting,
+    Serving,
+    /// The successor does.
+    Draining,
 }
 
 /// The network whose bridge a query arrived on; `None` if it came from or through the host.
@@ -50,6 +69,7 @@ impl Service {
     pub(super) fn new(
         config: DnsConfig,
         table: Arc<ArcSwap<NameTable>>,
+        sockets: Sockets,
     ) -> Result<Self, StartError> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(StartError::Randomness)?;
@@ -69,21 +89,51 @@ impl Service {
             flights: Quota::new(MAX_FLIGHTS, MAX_FLIGHTS / SHARES),
             connections: Quota::new(MAX_CONNECTIONS, MAX_CONNECTIONS / SHARES),
             counters: Counters::default(),
+            awaits_names: AtomicBool::new(false),
+            mode: watch::Sender::new(if sockets.has_inherited() {
+                Mode::Waiting
+            } else {
+                Mode::Serving
+            }),
+            busy: watch::Sender::new(()),
+            sockets,
         })
     }
 
     /// Serves these sockets until the tasks end.
     pub(super) fn serve(
         self: &Arc<Self>,
-        sockets: Sockets,
+        sockets: Pair,
         origin: Origin,
         tasks: &mut JoinSet<()>,
     ) -> io::Result<()> {
         let udp = Arc::new(UdpSocket::from_std(sockets.udp)?);
         let tcp = TcpListener::from_std(sockets.tcp)?;
-        tasks.spawn(serve_datagrams(self.clone(), udp, origin.clone()));
-        tasks.spawn(serve_connections(self.clone(), tcp, origin));
+        let (service, held) = (self.clone(), (sockets.kept, self.busy.subscribe()));
+        tasks.spawn(async move {
+            let _held = held;
+            service.until(|mode| mode != Mode::Waiting).await;
+            tokio::join!(
+                serve_datagrams(service.clone(), udp, origin.clone()),
+                serve_connections(service, tcp, origin)
+            );
+        });
         Ok(())
+    }
+
+    /// Waits for a mode.
+    pub(super) async fn until(&self, is_it: fn(Mode) -> bool) {
+        // The sender is ours.
+        let _ = self.mode.subscribe().wait_for(|mode| is_it(*mode)).await;
+    }
+
+    /// The next query or connection, unless that is the successor's.
+    async fn next<T>(&self, next: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.until(|mode| mode == Mode::Draining) => None,
+            next = next => Some(next),
+        }
     }
 
     /// Decides how to handle a query. The only place that knows both the names and the client.
@@ -94,6 +144,7 @@ impl Service {
         client: IpAddr,
         origin: &Origin,
     ) -> Answer {
+        let awaits_names = self.awaits_names.load(Ordering::SeqCst);
         let (table, clients) = (self.table.load(), self.clients.load());
         let view = View {
             table: &table,
@@ -109,6 +160,10 @@ impl Service {
         };
         let answer = answer(query, transport, &view, is_elsewhere, &mut *rng);
         match &answer {
+            Answer::Reply {
+                verdict: Verdict::NoName,
+                ..
+            } if awaits_names => return Answer::Wait,
             Answer::Reply { verdict, .. } => self.counters.add((*verdict).into()),
             Answer::Ignore => self.counters.add(Outcome::Ignored),
             // Counted when it is known what became of it.
@@ -173,63 +228,13 @@ impl fmt::Debug for Service {
     }
 }
 
-/// What listens at an address, in whatever network namespace it was opened.
-#[derive(Debug)]
-pub(super) struct Sockets {
-    udp: std::net::UdpSocket,
-    tcp: std::net::TcpListener,
-}
-
-impl Sockets {
-    /// Opens sockets on one link or on all. Among matching sockets the kernel prefers the newest, so those of bridges
-    /// are opened last.
-    pub(super) fn open(address: SocketAddr, link: Option<&str>) -> Result<Self, StartError> {
-        let failed = |transport| {
-            move |source| StartError::Bind {
-                address,
-                transport,
-                source,
-            }
-        };
-        let udp = socket(address, link, Type::DGRAM).map_err(failed("UDP"))?;
-        // With port 0 the system chooses one, which must be the same for both.
-        let chosen = udp.local_addr().map_err(failed("UDP"))?;
-        let chosen = chosen.as_socket().unwrap_or(address);
-        let tcp = socket(chosen, link, Type::STREAM).map_err(failed("TCP"))?;
-        tcp.listen(BACKLOG).map_err(failed("TCP"))?;
-        Ok(Self {
-            udp: udp.into(),
-            tcp: tcp.into(),
-        })
-    }
-}
-
-fn socket(address: SocketAddr, link: Option<&str>, kind: Type) -> io::Result<Socket> {
-    let socket = Socket::new(socket2::Domain::for_address(address), kind, None)?;
-    if link.is_some() {
-        socket.set_reuse_port(true)?;
-    }
-    if kind == Type::STREAM {
-        socket.set_reuse_address(true)?;
-    }
-    if let Some(link) = link {
-        socket.bind_device(Some(link.as_bytes()))?;
-    }
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    // From here on more sockets of ours may have the address; before, one that is there would be
-    // somebody else's.
-    socket.set_reuse_port(true)?;
-    Ok(socket)
-}
-
 async fn serve_datagrams(service: Arc<Service>, socket: Arc<UdpSocket>, origin: Origin) {
     let mut flights = JoinSet::new();
     // One byte more than a query may have, so that a longer one is known.
     let mut buffer = vec![0; MAX_DATAGRAM + 1];
-    loop {
+    while let Some(received) = service.next(socket.recv_from(&mut buffer)).await {
         while flights.try_join_next().is_some() {}
-        let (len, client) = match socket.recv_from(&mut buffer).await {
+        let (len, client) = match received {
             Ok(received) => received,
             Err(error) => {
                 debug!(%error, "no query received");
@@ -264,6 +269,7 @@ async fn serve_datagrams(service: Arc<Service>, socket: Arc<UdpSocket>, origin: 
         };
         send(&socket, reply, client).await;
     }
+    flights.join_all().await;
 }
 
 async fn send(socket: &UdpSocket, reply: Option<Vec<u8>>, client: SocketAddr) {
@@ -276,9 +282,9 @@ async fn send(socket: &UdpSocket, reply: Option<Vec<u8>>, client: SocketAddr) {
 
 async fn serve_connections(service: Arc<Service>, listener: TcpListener, origin: Origin) {
     let mut connections = JoinSet::new();
-    loop {
+    while let Some(accepted) = service.next(listener.accept()).await {
         while connections.try_join_next().is_some() {}
-        let (stream, client) = match listener.accept().await {
+        let (stream, client) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 debug!(%error, "no connection accepted");
@@ -298,6 +304,7 @@ async fn serve_connections(service: Arc<Service>, listener: TcpListener, origin:
             });
         }
     }
+    connections.join_all().await;
 }
 
 /// Answers one query after the other; a client that wants them at the same time opens another
@@ -338,8 +345,6 @@ const USUAL_LIST: &str = "/etc/resolv.conf";
 pub(super) const MAX_DATAGRAM: usize = 4096;
 /// Queries under way to upstream servers; each over UDP takes a socket.
 pub(super) const MAX_FLIGHTS: usize = 256;
-/// Connections that may wait to be accepted at one address.
-const BACKLOG: i32 = 64;
 /// Open connections of clients.
 pub(super) const MAX_CONNECTIONS: usize = 64;
 /// This many clients fit at once, however greedy they are.

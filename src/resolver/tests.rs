@@ -13,7 +13,8 @@ use tokio::time::sleep;
 use weft_dns::Name;
 use weft_wire::PeerName;
 
-use super::service::{MAX_CONNECTIONS, MAX_DATAGRAM, MAX_FLIGHTS, SHARES, Sockets};
+use super::service::{MAX_CONNECTIONS, MAX_DATAGRAM, MAX_FLIGHTS, SHARES};
+use super::sockets::Pair;
 use super::tcp::{MAX_MESSAGE, read_message, write_message};
 use super::*;
 
@@ -265,7 +266,7 @@ async fn an_address_that_cannot_be_had_is_named_with_what_to_do() {
         error.contains(&taken.address.to_string()) && error.contains("another DNS server"),
         "{error}"
     );
-    let error = Sockets::open("203.0.113.1:53".parse().unwrap(), None);
+    let error = Pair::open("203.0.113.1:53".parse().unwrap(), None);
     let error = error.unwrap_err().to_string();
     assert!(
         error.contains("203.0.113.1:53") && error.contains("an address of this host"),
@@ -330,12 +331,12 @@ impl Test {
         let (address, sockets) = loop {
             // Somebody else may take the free port first.
             let address = free_address().await;
-            if let Ok(sockets) = Sockets::open(address, None) {
+            if let Ok(sockets) = Pair::open(address, None) {
                 break (address, sockets);
             }
         };
         let config = config(address, resolv_conf.path().to_owned(), fallback_timeout);
-        let service = Arc::new(Service::new(config, table.clone()).unwrap());
+        let service = Arc::new(Service::new(config, table.clone(), Default::default()).unwrap());
         let mut tasks = JoinSet::new();
         service.serve(sockets, None, &mut tasks).unwrap();
         Self {
@@ -493,7 +494,11 @@ fn config(address: SocketAddr, resolv_conf: PathBuf, fallback_timeout: Duration)
 fn try_start(address: SocketAddr) -> Result<Resolver, StartError> {
     let table = NameTable::new(PeerName::from_bytes([2; 6]));
     let config = config(address, "/dev/null".into(), Duration::ZERO);
-    Resolver::start(config, Arc::new(ArcSwap::from_pointee(table)))
+    Resolver::start(
+        config,
+        Arc::new(ArcSwap::from_pointee(table)),
+        Default::default(),
+    )
 }
 
 async fn free_address() -> SocketAddr {

@@ -16,9 +16,10 @@ use weft_dns::{Domain, Name};
 use weft_ipam::{Init, Pools, PoolsConfig, Rules, Saved, Times};
 use weft_peer::Object;
 use weft_router::Target;
+use weft_wire::hex::unhex;
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
-use super::{PoolState, SharedState, State, unhex};
+use super::{PoolState, SharedState, State};
 
 /// The length of a key in bytes.
 const KEY: usize = 32;

@@ -144,6 +144,19 @@ impl Store {
         retry_while_busy(is_held, || Self::open(path)).await
     }
 
+    /// Shares the directory with the predecessor that has passed this lock on; `None` if it is another directory's.
+    pub(crate) fn inherit(path: &Path, lock: File) -> Option<Self> {
+        let dir = File::open(path).ok()?;
+        let id = |found: Metadata| (found.dev(), found.ino());
+        let is_its_lock = id(fs::metadata(within(&dir, LOCK)).ok()?) == id(lock.metadata().ok()?);
+        is_its_lock.then(|| Self {
+            path: path.to_owned(),
+            dir,
+            lock,
+            runtime_copy: None,
+        })
+    }
+
     /// A handle that keeps the directory locked even after the store is dropped.
     ///
     /// # Errors

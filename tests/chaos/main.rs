@@ -51,6 +51,8 @@ mod ports;
 mod probes;
 #[path = "../netns/services.rs"]
 mod services;
+#[path = "../netns/steady.rs"]
+mod steady;
 #[path = "../netns/support.rs"]
 mod support;
 #[path = "../netns/tool.rs"]

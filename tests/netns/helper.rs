@@ -26,7 +26,7 @@ use weft_linux::Netlink;
 use weft_linux::fdb::{fdb_dump_extern, fdb_replace};
 use weft_wire::MacAddr;
 
-use super::{api_server, callers, flood, idle, machine, member, ports, probes, services};
+use super::{api_server, callers, flood, idle, machine, member, ports, probes, services, steady};
 
 /// The environment variable that holds the task.
 pub(crate) const TASK: &str = "NETNS_TASK";
@@ -78,6 +78,7 @@ fn perform(task: &[&str]) {
         ["udp-replay", to, port, file] => udp_replay(to, port.parse().unwrap(), file),
         ["tcp-noise", to, port, count] => tcp_noise(to, port.parse().unwrap(), count),
         ["flood", what @ ..] => flood::perform(what),
+        ["steady", what @ ..] => steady::perform(what),
         ["probe", what @ ..] => probes::perform(what),
         ["member", what @ ..] => member::perform(what),
         ["tcp-hold", to, port, from] => idle::hold(to, port.parse().unwrap(), from),

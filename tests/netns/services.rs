@@ -53,7 +53,7 @@ fn attend(mut stream: TcpStream) {
     }
 }
 
-fn connect(to: SocketAddr) -> std::io::Result<(TcpStream, String)> {
+pub(super) fn connect(to: SocketAddr) -> std::io::Result<(TcpStream, String)> {
     let mut stream = TcpStream::connect_timeout(&to, AT_ONCE * 2)?;
     stream.set_read_timeout(Some(AT_ONCE * 2))?;
     let mut line = [0; 100];

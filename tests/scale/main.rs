@@ -48,6 +48,8 @@ mod ports;
 mod probes;
 #[path = "../netns/services.rs"]
 mod services;
+#[path = "../netns/steady.rs"]
+mod steady;
 #[path = "../netns/support.rs"]
 mod support;
 

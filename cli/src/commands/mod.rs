@@ -33,7 +33,7 @@ mod service;
 mod settings;
 mod setup;
 mod status;
-mod stop;
+pub mod stop;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -134,7 +134,18 @@ impl ClientCommand {
             Self::Rmpeer(args) => ipam::rmpeer(caller, &args.peers).await,
             Self::Revoke(args) => revoke::run(caller, args).await,
             Self::Rmrange(args) => ipam::rmrange(caller, args).await,
-            Self::Attach(args) => attach::run(caller, args).await,
+            Self::Attach(args) => {
+                // Where no router has run since the boot, none is about to be back.
+                let dir = caller
+                    .client
+                    .socket()
+                    .parent()
+                    .and_then(|dir| dir.read_dir().ok());
+                if dir.is_some_and(|mut files| files.next().is_some()) {
+                    caller.client = caller.client.patient();
+                }
+                attach::run(caller, args).await
+            }
             Self::Detach(args) => attach::run_detach(caller, args.operands).await,
             Self::Expose(args) => expose::run(caller, args).await,
             Self::Hide(args) => expose::run_hide(caller, &args).await,

@@ -29,7 +29,10 @@ pub(super) async fn run(caller: &mut Caller) -> Done {
 }
 
 /// Waits until nothing answers on the socket.
-pub(crate) async fn wait_until_stopped(client: &Client) -> anyhow::Result<()> {
+///
+/// # Errors
+/// The router still answers after some seconds.
+pub async fn wait_until_stopped(client: &Client) -> anyhow::Result<()> {
     let gone = async {
         while !matches!(client.network().await, Err(CallError::NotRunning { .. })) {
             tokio::time::sleep(STOP_POLL).await;

@@ -348,7 +348,7 @@ pub(super) mod tests {
         let first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
         let (reports, reported) = mpsc::channel(10);
         let tap = Tap::attach("weft-tap").unwrap();
-        let shared = Shared::new(tap, socket, first, 0, reports).unwrap();
+        let shared = Shared::new(tap.into(), socket, first, Default::default(), reports).unwrap();
         (shared, reported)
     }
 

@@ -50,29 +50,33 @@ pub(super) fn run(shared: &Shared, number: usize) {
     let mut buffer = FrameBuffer::new();
     let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
     let mut this = Loop::new(shared);
-    loop {
+    let from = (Network::DEFAULT, &*shared.tap);
+    while !shared.phase.is_halted() {
         let read = if this.resegmenter.is_waiting() {
             queue.recv_now(buffer.room())
         } else {
             queue.recv(buffer.room()).map(Some)
         };
-        let from = (Network::DEFAULT, &shared.tap);
         let is_short = matches!(read, Ok(Some(len)) if len < SHORT);
         match this.burst(from, queue, read, &mut buffer, &mut forwarding) {
             // After a frame that came alone, nothing is left unsent.
             Ok(()) if is_short && this.alone => lend(shared, number),
             Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             // One thread reattaches on behalf of all.
             Err(error) if is_gone(&error) && number == 0 => {
-                thread::sleep(REATTACH_DELAY);
-                this.attach_again(from);
+                thread::park_timeout(REATTACH_DELAY);
+                if !shared.phase.is_halted() {
+                    this.attach_again(from);
+                }
             }
             Err(error) => {
                 tracing::debug!(%error, "reading the TAP failed");
-                thread::sleep(ERROR_PAUSE);
+                thread::park_timeout(ERROR_PAUSE);
             }
         }
     }
+    this.flush(forwarding.load(), from);
 }
 
 /// Serves all other networks, as they come and go.
@@ -82,7 +86,7 @@ pub(super) fn run_further(shared: &Shared) {
     let mut this = Loop::new(shared);
     // Networks whose TAPs cannot be read at present, and whether these were removed.
     let mut failed: BTreeMap<Network, bool> = BTreeMap::new();
-    loop {
+    while !shared.phase.is_halted() {
         let networks = forwarding.load().taps.clone();
         let there: Vec<(Network, &Tap)> = networks
             .iter()
@@ -109,8 +113,8 @@ pub(super) fn run_further(shared: &Shared) {
 
 /// Lends a queue if a receive thread asks for one, and waits until it is returned.
 fn lend(shared: &Shared, queue: usize) {
-    for handover in &shared.handovers {
-        if handover.lend(queue) {
+    for loan in &shared.loans {
+        if loan.lend(queue) {
             return;
         }
     }
@@ -130,7 +134,7 @@ fn set_raised(first: bool) {
 
 /// Why serving a set of TAPs ended.
 enum Ended {
-    /// The set changed.
+    /// The set changed, or the loops are halted.
     Changed,
     /// This network's TAP cannot be read.
     Failed(Network, io::Error),
@@ -190,7 +194,7 @@ impl<'a> Loop<'a> {
                     return Ended::Failed(from.0, error);
                 }
             }
-            if woken {
+            if woken || self.shared.phase.is_halted() {
                 return Ended::Changed;
             }
             if until.is_some_and(|until| until <= Instant::now()) {

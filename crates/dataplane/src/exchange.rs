@@ -1,7 +1,7 @@
 //! Lets a polling receive thread read the TAP too, while short requests and replies alternate.
 //!
 //! Most of such a round trip is spent waking threads. The receive thread is awake anyway, so it borrows a queue (see
-//! [`Handover`]) and sends the replies itself. It returns the queue when either direction carries more than single
+//! [`Loan`]) and sends the replies itself. It returns the queue when either direction carries more than single
 //! short frames, since two threads then do better.
 //!
 //! Invariant: the thread reads a borrowed queue before each poll of its socket, and returns it before it blocks.
@@ -11,11 +11,11 @@ use weft_wire::Network;
 
 use super::forwarding::Snapshot;
 use super::frame_buffer::FrameBuffer;
-use super::handover::Handover;
+use super::loan::Loan;
 use super::send::Sender;
 use super::{SHORT, Shared};
 
-/// Short datagrams in a row, each arriving alone, that start an exchange. Mixed traffic thus causes few handovers.
+/// Short datagrams in a row, each arriving alone, that start an exchange. Mixed traffic thus causes few loans.
 const MIN_SINGLES: u8 = 8;
 /// Frames in a row from the TAP that end it. Fewer may be an acknowledgement and a reply in parts.
 const MAX_BACKLOG: u8 = 8;
@@ -23,7 +23,7 @@ const MAX_BACKLOG: u8 = 8;
 /// A receive thread's part in capturing.
 pub(super) struct Exchange<'a> {
     shared: &'a Shared,
-    handover: &'a Handover,
+    loan: &'a Loan,
     buffer: FrameBuffer,
     sender: Sender<'a>,
     singles: u8,
@@ -32,10 +32,10 @@ pub(super) struct Exchange<'a> {
 }
 
 impl<'a> Exchange<'a> {
-    pub(super) fn new(shared: &'a Shared, handover: &'a Handover) -> Self {
+    pub(super) fn new(shared: &'a Shared, loan: &'a Loan) -> Self {
         Self {
             shared,
-            handover,
+            loan,
             buffer: FrameBuffer::new(),
             sender: Sender::new(shared),
             singles: 0,
@@ -58,7 +58,7 @@ impl<'a> Exchange<'a> {
             return;
         }
         let queues = self.shared.tap.queues();
-        let queue = self.handover.request().and_then(|lent| queues.get(lent));
+        let queue = self.loan.request().and_then(|lent| queues.get(lent));
         if queue.is_some_and(|queue| !self.forward(queue, forwarding)) {
             self.end();
         }
@@ -67,7 +67,7 @@ impl<'a> Exchange<'a> {
     /// Returns the queue to its capture thread.
     pub(super) fn end(&mut self) {
         if self.singles >= MIN_SINGLES {
-            self.handover.release();
+            self.loan.release();
         }
         (self.singles, self.backlog) = (0, 0);
     }
@@ -84,7 +84,7 @@ impl<'a> Exchange<'a> {
             Err(_) => return false,
         };
         if let Some((header, padded)) = self.buffer.frame(len, &self.shared.counters) {
-            let from = (Network::DEFAULT, &self.shared.tap);
+            let from = (Network::DEFAULT, &*self.shared.tap);
             self.sender.send(forwarding.load(), from, header, padded);
             self.sender.flush();
         }
@@ -144,14 +144,14 @@ mod tests {
             .unwrap()
             .is_some()
         {}
-        let handover = &shared.handovers[0];
+        let loan = &shared.loans[0];
         let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
-        let mut exchange = Exchange::new(shared, handover);
+        let mut exchange = Exchange::new(shared, loan);
         (0..MIN_SINGLES).for_each(|_| exchange.note_received(true));
         exchange.poll(&mut forwarding);
         thread::scope(|scope| {
-            let lender = scope.spawn(|| assert!(handover.lend(0)));
-            while !lender.is_finished() && handover.request().is_none() {
+            let lender = scope.spawn(|| assert!(loan.lend(0)));
+            while !lender.is_finished() && loan.request().is_none() {
                 thread::yield_now();
             }
             for step in steps {
@@ -165,8 +165,8 @@ mod tests {
                     Burst => exchange.note_received(false),
                 }
             }
-            let is_kept = handover.request().is_some();
-            handover.release();
+            let is_kept = loan.request().is_some();
+            loan.release();
             (shared.counters.frames_captured.swap(0, Relaxed), is_kept)
         })
     }

@@ -30,9 +30,9 @@ mod deliver;
 mod exchange;
 mod forwarding;
 mod frame_buffer;
-mod handover;
 mod incoming;
 mod inject;
+mod loan;
 mod loss;
 mod polling;
 mod priority_boost;
@@ -43,11 +43,11 @@ mod sources;
 mod standing_queue;
 #[cfg(test)]
 mod tests;
+mod threads;
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::num::NonZeroUsize;
-use std::process;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -59,7 +59,7 @@ use tokio::sync::mpsc;
 use weft_linux::datagrams::send_from;
 use weft_linux::tap::Tap;
 use weft_linux::taps::Waker;
-use weft_linux::udp::{bind_beside, is_too_long};
+use weft_linux::udp::is_too_long;
 use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
@@ -71,16 +71,15 @@ use weft_wire::{MacAddr, Network};
 
 pub use activity::{Activity, GotResponse};
 pub use forwarding::{ByPeer, Destinations, Egress, Forwarding, PeerRoute, Taps};
-use handover::Handover;
 pub use incoming::Receiver;
+use loan::Loan;
 use receivers::Receivers;
 use sources::Sources;
+use threads::{Phase, Threads};
 
 /// Capacity of the report queue. Excess reports are dropped (a MAC is reported again with its next frame, and a
 /// heartbeat is resent by its sender).
 const MAX_REPORTS: usize = 1024;
-/// The exit code when a loop fails, the same as for a panic.
-const FAILED: i32 = 101;
 /// The longest a receive thread sleeps. It keeps retired keys until it wakes.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A frame shorter than this that arrives alone, after another one that did, is probably a request or a reply. It is
@@ -135,9 +134,19 @@ pub struct Sighting {
     pub at: Location,
 }
 
-/// A handle to the running loops.
+/// Where the numbering of frames stands. Neighbours drop a frame whose number they have seen lately.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Numbers {
+    /// Of the next frame that is flooded.
+    pub flood: u32,
+    /// Of the next frame that is fragmented.
+    pub split: u32,
+}
+
+/// A handle to the loops.
 pub struct DataPlane {
     shared: Arc<Shared>,
+    threads: Threads,
 }
 
 /// State shared by both loops and the control side.
@@ -145,9 +154,10 @@ struct Shared {
     /// The socket that all threads send on.
     socket: UdpSocket,
     /// The default network's.
-    tap: Tap,
+    tap: Arc<Tap>,
+    phase: Arc<Phase>,
     /// One for each receive thread.
-    handovers: Box<[Handover]>,
+    loans: Box<[Loan]>,
     /// Wakes the thread that polls the other networks' TAPs when that set changes.
     waker: Waker,
     forwarding: ArcSwap<Forwarding>,
@@ -217,24 +227,6 @@ impl Counters {
     }
 }
 
-/// Starts a data-plane thread. If it ever ends, so does the process, and the service manager restarts it: without this
-/// thread a router would look healthy and forward nothing.
-fn start(name: &'static str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    struct Over(&'static str);
-    impl Drop for Over {
-        fn drop(&mut self) {
-            tracing::error!("the thread {} has failed: the router ends", self.0);
-            process::exit(FAILED);
-        }
-    }
-    let run = move || {
-        let _over = Over(name);
-        run();
-    };
-    thread::Builder::new().name(name.to_owned()).spawn(run)?;
-    Ok(())
-}
-
 fn add(counter: &AtomicU64, n: usize) {
     counter.fetch_add(n as u64, Ordering::Relaxed);
 }
@@ -247,34 +239,70 @@ pub fn default_threads() -> NonZeroUsize {
 }
 
 impl DataPlane {
-    /// Starts the loops on the default network's TAP and a bound UDP socket: a capture thread and a receive thread for
-    /// each of the TAP's queues.
+    /// Prepares the loops for the default network's TAP: a capture thread for each of its queues, and a receive thread for
+    /// each of as many sockets, which share one address. None reads anything before [`Self::start`].
     ///
     /// # Errors
     /// A thread cannot be started, or there are no descriptors left.
-    pub fn start(
-        tap: Tap,
-        socket: UdpSocket,
+    pub fn new(
+        tap: Arc<Tap>,
+        sockets: Vec<UdpSocket>,
         first: Forwarding,
-        flood_start: u32,
     ) -> io::Result<(Self, mpsc::Receiver<Report>)> {
         let (reports, reported) = mpsc::channel(MAX_REPORTS);
-        let shared = Arc::new(Shared::new(tap, socket, first, flood_start, reports)?);
-        for queue in 0..shared.tap.queues().len() {
-            let socket = match queue {
-                0 => shared.socket.try_clone()?,
-                _ => bind_beside(&shared.socket)?,
-            };
+        let mut threads = Threads::default();
+        let sender = sockets
+            .first()
+            .ok_or(io::ErrorKind::InvalidInput)?
+            .try_clone()?;
+        let shared = Arc::new(Shared::new(tap, sender, first, threads.phase(), reports)?);
+        for (queue, socket) in sockets.into_iter().enumerate() {
             socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
             let (capture, receive) = (shared.clone(), shared.clone());
-            start("weft-capture", move || capture::run(&capture, queue))?;
-            start("weft-receive", move || {
+            threads.spawn("weft-capture", move || capture::run(&capture, queue))?;
+            threads.spawn("weft-receive", move || {
                 receive::run(&receive, &socket, queue)
             })?;
         }
         let networks = shared.clone();
-        start("weft-networks", move || capture::run_further(&networks))?;
-        Ok((Self { shared }, reported))
+        threads.spawn("weft-networks", move || capture::run_further(&networks))?;
+        Ok((Self { shared, threads }, reported))
+    }
+
+    /// Lets the loops run.
+    pub fn start(&self, numbers: Numbers) {
+        self.shared.floods.set(numbers.flood);
+        self.shared.splits.store(numbers.split, Ordering::Relaxed);
+        self.threads.start();
+    }
+
+    /// Ends the loops, once each has forwarded what it has read. Further frames wait in the kernel for a successor.
+    pub fn halt(&mut self) -> Numbers {
+        self.threads.halt();
+        Numbers {
+            flood: self.shared.floods.next(),
+            split: self.shared.splits.load(Ordering::Relaxed),
+        }
+    }
+
+    /// The default network's TAP.
+    pub fn tap(&self) -> &Arc<Tap> {
+        &self.shared.tap
+    }
+
+    /// Maps the receive sessions, all of them if the loops have ended.
+    pub fn map_receivers<T>(&self, map: impl Fn(ReceiverIndex, &Receiver) -> T) -> Vec<T> {
+        self.shared.receivers.map(map)
+    }
+
+    /// The address of this host that a neighbour sends to, if that is known.
+    pub fn source_for(&self, remote: SocketAddr) -> Option<IpAddr> {
+        self.shared.sources.path_to(remote).from
+    }
+
+    /// Sets what [`Self::source_for`] returns, until the neighbour's datagrams say otherwise.
+    pub fn set_source_for(&self, remote: SocketAddr, source: Option<IpAddr>) {
+        self.shared.sources.note(remote, source);
     }
 
     /// Replaces the forwarding snapshot.
@@ -330,22 +358,23 @@ impl DataPlane {
 
 impl Shared {
     fn new(
-        tap: Tap,
+        tap: Arc<Tap>,
         socket: UdpSocket,
         first: Forwarding,
-        flood_start: u32,
+        phase: Arc<Phase>,
         reports: mpsc::Sender<Report>,
     ) -> io::Result<Self> {
         Ok(Self {
             socket,
-            handovers: tap.queues().iter().map(|_| Handover::default()).collect(),
+            loans: tap.queues().iter().map(|_| Loan::default()).collect(),
             tap,
+            phase,
             waker: Waker::new()?,
             forwarding: ArcSwap::from_pointee(first),
             receivers: Receivers::default(),
             sources: Sources::default(),
             counters: Counters::default(),
-            floods: FloodNumber::starting_at(flood_start),
+            floods: FloodNumber::starting_at(0),
             duplicates: Mutex::default(),
             splits: AtomicU32::new(0),
             reports,

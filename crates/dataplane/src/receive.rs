@@ -38,7 +38,7 @@ struct Loop<'a> {
 
 /// Serves the socket with this number.
 pub(super) fn run(shared: &Shared, socket: &UdpSocket, number: usize) {
-    let Some(handover) = shared.handovers.get(number) else {
+    let Some(loan) = shared.loans.get(number) else {
         return;
     };
     // Not the capturing loop: what a sender gets written before it is stopped goes in one train.
@@ -54,10 +54,10 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket, number: usize) {
         delivery: Delivery::new(shared),
     };
     let mut polling = Polling::new(Instant::now());
-    let mut exchange = Exchange::new(shared, handover);
+    let mut exchange = Exchange::new(shared, loan);
     // Whether the last read returned a single short datagram.
     let mut alone = false;
-    loop {
+    while !shared.phase.is_halted() {
         let waits = !this.delivery.is_waiting();
         let mut receive = |block| {
             if block {
@@ -94,6 +94,8 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket, number: usize) {
         this.delivery.end_receive(at_once, forwarding.load());
         alone = comes_alone;
     }
+    this.delivery.flush(forwarding.load());
+    exchange.end();
 }
 
 /// Whether this is a single datagram, and a short one.

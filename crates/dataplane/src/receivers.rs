@@ -38,6 +38,15 @@ impl Receivers {
         self.change(|table| table.0.retain(|index, (conn, _)| !is_over(*index, *conn)));
     }
 
+    /// Maps the sessions that no thread is using.
+    pub(super) fn map<T>(&self, map: impl Fn(ReceiverIndex, &Receiver) -> T) -> Vec<T> {
+        let table = self.0.load();
+        let idle = table.0.iter().filter_map(|(index, (_, incoming))| {
+            Some(map(*index, &incoming.try_lock().ok()?.receiver))
+        });
+        idle.collect()
+    }
+
     fn change(&self, change: impl Fn(&mut Table)) {
         self.0.rcu(|table| {
             let mut table = Table::clone(table);

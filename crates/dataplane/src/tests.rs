@@ -14,7 +14,7 @@ use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::offload::super_frame_header;
 use weft_wire::{MacAddr, Network, PeerName};
 
-use super::{DataPlane, Forwarding, Taps};
+use super::{DataPlane, Forwarding, Numbers, Taps};
 
 const FRAMES: u64 = 500;
 
@@ -32,7 +32,8 @@ fn frames_are_captured_at_once_the_older_way_too() {
         let number = Network::from_bytes([0, 0, 7]);
         first.taps = Taps::from([(number, blue.into())]).into();
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (data, _reports) = DataPlane::start(tap, socket, first, 0).unwrap();
+        let (data, _reports) = DataPlane::new(tap.into(), vec![socket], first).unwrap();
+        data.start(Numbers::default());
 
         let captured = || data.counters().frames_captured.load(Ordering::Relaxed);
         for sender in senders {
@@ -78,7 +79,8 @@ fn two_flows_that_fill_the_queue_lose_one_super_frame() {
         let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
         let first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (data, _reports) = DataPlane::start(tap, socket, first, 0).unwrap();
+        let (data, _reports) = DataPlane::new(tap.into(), vec![socket], first).unwrap();
+        data.start(Numbers::default());
 
         let captured = || data.counters().frames_captured.load(Ordering::Relaxed);
         let deadline = Instant::now() + Duration::from_secs(30);
@@ -113,7 +115,11 @@ const TASK: &str = "WEFT_TEST_LOOP";
 #[test]
 fn a_loop_that_fails_ends_the_process() {
     if std::env::var_os(TASK).is_some() {
-        super::start("weft-capture", || panic!("on purpose")).unwrap();
+        let mut threads = super::Threads::default();
+        threads
+            .spawn("weft-capture", || panic!("on purpose"))
+            .unwrap();
+        threads.start();
         thread::sleep(Duration::from_secs(60));
         return;
     }
@@ -121,7 +127,7 @@ fn a_loop_that_fails_ends_the_process() {
     let name = "tests::a_loop_that_fails_ends_the_process";
     let mut command = Command::new(program);
     let ended = command.args(["--exact", name]).env(TASK, "1").output();
-    assert_eq!(ended.unwrap().status.code(), Some(super::FAILED));
+    assert_eq!(ended.unwrap().status.code(), Some(super::threads::FAILED));
 }
 
 fn in_namespace(test: impl AsyncFnOnce(Netlink) + Send) {

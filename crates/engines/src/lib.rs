@@ -21,6 +21,7 @@ mod testing;
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 use std::{fs, io};
 
 use anyhow::anyhow;
@@ -52,12 +53,14 @@ pub(crate) fn replace(
     mode: u32,
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    // No engine takes a file with this ending for a network.
-    let fresh = path.with_extension("weft-new");
-    files::replace(path, &fresh, |file| {
+    // Two pods may write at once, with the same process id. No engine takes a file with this ending for a network.
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let fresh = path.with_extension(format!("{}.weft-new", now.as_nanos()));
+    let replaced = files::replace(path, &fresh, |file| {
         fill(file)?;
         file.set_permissions(Permissions::from_mode(mode))
-    })
+    });
+    replaced.inspect_err(|_| drop(files::remove_if_present(&fresh)))
 }
 
 /// The content of a JSON file; none if it cannot be read or parsed.

@@ -49,6 +49,14 @@ pub struct Node {
 #[serde(default)]
 struct NodeStatus {
     addresses: Vec<NodeAddress>,
+    conditions: Vec<NodeCondition>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+struct NodeCondition {
+    #[serde(rename = "type")]
+    kind: String,
+    status: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -59,6 +67,12 @@ struct NodeAddress {
 }
 
 impl Node {
+    /// Whether it counts as able to run pods. One that has said nothing yet does.
+    pub fn is_ready(&self) -> bool {
+        let mut conditions = self.status.conditions.iter();
+        !conditions.any(|condition| condition.kind == "Ready" && condition.status != "True")
+    }
+
     /// The address at which other nodes reach it: its first internal one, as in Kubernetes itself.
     pub fn internal_ip(&self) -> Option<IpAddr> {
         let addresses = self.status.addresses.iter();

@@ -21,6 +21,7 @@
 //! * [`gateway_routes`]: a container's routes through gateways.
 //! * [`sandbox`]: processes in namespaces of their own, for `weft lab`.
 //! * [`busy_resources`]: waits for what an exiting router still holds.
+//! * [`descriptors`]: passes open files to a successor; [`interrupt`]: wakes a thread that waits in a system call.
 //! * [`allocator`]: keeps the memory of idle threads small.
 //! * [`executor`]: a thread's tokio runtime; [`files`]: deleting, replacing and locking files; [`process`]: `/proc`.
 //!
@@ -38,12 +39,14 @@ pub mod bridge_link;
 pub mod busy_resources;
 mod capability;
 pub mod datagrams;
+pub mod descriptors;
 pub mod executor;
 pub mod fdb;
 pub mod files;
 pub mod forward;
 pub mod gateway_routes;
 pub mod host_lookup;
+pub mod interrupt;
 mod link_local;
 mod links;
 pub mod mounts;

@@ -21,6 +21,7 @@ mod queue;
 use std::io::{self, IoSlice, Write};
 use std::iter;
 use std::num::NonZeroUsize;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Once;
 
 use nix::libc::{EBADFD, EBUSY, EINVAL, EPERM};
@@ -99,6 +100,32 @@ impl Tap {
     /// There is no driver, rights are missing, or the name is taken by another router or another kind of link.
     pub fn with_queues(name: &str, queues: NonZeroUsize) -> Result<Self, TapError> {
         Self::open(name, queues.get()).map_err(|error| explain(name, error))
+    }
+
+    /// The device behind the [`Tap::descriptors`] of another process; `None` if it is gone. No frame is read.
+    pub fn inherit(descriptors: Vec<OwnedFd>) -> Option<Self> {
+        let queues = descriptors
+            .into_iter()
+            .map(|fd| Queue::inherited(fd.into()).ok());
+        let mut queues: Vec<Queue> = queues.collect::<Option<_>>()?;
+        let detached = (queues.len() > 1).then(|| queues.pop()).flatten();
+        let first = &queues.first()?.file;
+        Some(Self {
+            name: device::name(first).ok()?,
+            segments_udp: device::set_offloads(first).ok()?,
+            queues,
+            detached,
+        })
+    }
+
+    /// All that is open of the device.
+    pub fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.queues.iter().chain(&self.detached).map(AsFd::as_fd)
+    }
+
+    /// The name of the device.
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     fn open(name: &str, count: usize) -> io::Result<Self> {

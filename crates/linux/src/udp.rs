@@ -22,14 +22,22 @@ use tracing::info;
 /// # Errors
 /// `AddrInUse` if the port is taken, or what binding said.
 pub fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
+    bind_shared(addr, false)
+}
+
+/// As [`bind_udp`]. If the port `is_shared` (`SO_REUSEPORT`), other sockets that say so may have it too.
+///
+/// # Errors
+/// As there.
+pub fn bind_shared(addr: SocketAddr, is_shared: bool) -> io::Result<UdpSocket> {
     if !addr.ip().is_unspecified() {
-        return bind(addr);
+        return bind(addr, is_shared);
     }
     let both = SocketAddr::from((Ipv6Addr::UNSPECIFIED, addr.port()));
-    bind(both).or_else(|error| match error.raw_os_error() {
+    bind(both, is_shared).or_else(|error| match error.raw_os_error() {
         // No IPv6 in this kernel, or switched off.
         Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL) => {
-            bind(SocketAddr::from(([0, 0, 0, 0], addr.port())))
+            bind(SocketAddr::from(([0, 0, 0, 0], addr.port())), is_shared)
         }
         Some(_) | None => Err(error),
     })
@@ -41,16 +49,13 @@ pub fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
 /// # Errors
 /// What binding said.
 pub fn bind_beside(first: &UdpSocket) -> io::Result<UdpSocket> {
-    let addr = first.local_addr()?;
-    let socket = unbound(addr)?;
     SockRef::from(first).set_reuse_port(true)?;
-    socket.set_reuse_port(true)?;
-    socket.bind(&SockAddr::from(addr))?;
-    Ok(socket.into())
+    bind(first.local_addr()?, true)
 }
 
-fn bind(addr: SocketAddr) -> io::Result<UdpSocket> {
+fn bind(addr: SocketAddr, is_shared: bool) -> io::Result<UdpSocket> {
     let socket = unbound(addr)?;
+    socket.set_reuse_port(is_shared)?;
     socket.bind(&SockAddr::from(addr))?;
     Ok(socket.into())
 }

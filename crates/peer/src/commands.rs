@@ -308,8 +308,9 @@ impl Peer {
         }
     }
 
-    /// Gives this peer's addresses to another one, before a reset.
-    pub fn hand_over(&mut self, now: Now) -> Outcome<api::HandedOver> {
+    /// Before a reset: gives this peer's addresses to another one, and makes its stop a farewell.
+    pub fn prepare_reset(&mut self, now: Now) -> Outcome<api::HandedOver> {
+        self.upkeep.is_leaving = true;
         self.set_uptime(now);
         let heir = self.mesh.ipam.hand_over(now.instant);
         Ok(self.reply_when_saved(api::HandedOver { heir }))
@@ -587,12 +588,18 @@ impl Peer {
         self.derived.stale.state = true;
     }
 
-    /// The second step: tells the peers. Give the connections a moment to deliver that.
+    /// Whether the host is being reset. Otherwise it may be back, and its peers are told nothing: they keep its names,
+    /// backends and fast datapath as they would after a crash.
+    pub fn is_leaving(&self) -> bool {
+        self.upkeep.is_leaving
+    }
+
+    /// The second step of a host that is leaving: tells the peers. Give the connections a moment to deliver that.
     pub fn say_farewell(&mut self, now: Now) {
         self.mesh.withdraw_all(now.instant);
     }
 
-    /// The last step: closes the connections.
+    /// Its last step: closes the connections.
     pub fn shut_down(&mut self, now: Now) {
         self.mesh.router.shutdown(now.instant);
     }

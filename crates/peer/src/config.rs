@@ -10,8 +10,6 @@ use weft_router::{Identity, Psk, Target};
 use weft_wire::control::Suite;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
-use crate::time;
-
 /// The settings of one run.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -19,7 +17,7 @@ pub struct Config {
     pub name: PeerName,
     /// What people call it at the start.
     pub nickname: Nickname,
-    /// Random for each run.
+    /// Random for each run. A [`crate::Handover`] overrides it, and the number.
     pub uid: PeerUid,
     /// The number of this run, from [`crate::run_number`].
     pub generation: u64,
@@ -138,7 +136,7 @@ impl Config {
     }
 
     /// What this peer first publishes about itself.
-    pub(crate) fn peer_info(&self) -> PeerInfo {
+    pub(crate) fn peer_info(&self, started: u64) -> PeerInfo {
         let range = |pool: Cidr| DefaultRange {
             first: pool.first().into(),
             prefix: pool.prefix(),
@@ -150,7 +148,7 @@ impl Config {
             addresses: self.mesh.advertised.clone(),
             mtu: self.mesh.mtu,
             version: self.version.to_owned(),
-            started: time::started(self.generation),
+            started,
             node: None,
             ranges: Cidr::first_of_each_family(&self.ipam.pools)
                 .into_iter()
@@ -159,13 +157,18 @@ impl Config {
         }
     }
 
-    pub(crate) fn router(&self, identity: Identity, psks: Vec<Psk>) -> weft_router::Config {
+    pub(crate) fn router(
+        &self,
+        identity: Identity,
+        psks: Vec<Psk>,
+        started: u64,
+    ) -> weft_router::Config {
         weft_router::Config {
             identity,
             name: self.name,
             nickname: self.nickname.clone(),
             uid: self.uid,
-            started: time::started(self.generation),
+            started,
             psks,
             cluster: self.mesh.cluster.clone(),
             port: self.mesh.port,

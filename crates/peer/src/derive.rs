@@ -53,6 +53,8 @@ pub(crate) struct Derived {
     grace: Option<Instant>,
     /// Whether a neighbour has brought the policies up to date.
     has_caught_up: bool,
+    /// Whether a predecessor has passed on all that other peers publish.
+    is_inherited: bool,
     /// The neighbours whose connections wait for the policies, each with the version that it waits for once that is known.
     held: BTreeMap<PeerName, Option<u64>>,
 }
@@ -87,8 +89,24 @@ impl Derived {
             clients: BTreeMap::new(),
             grace: Some(now + STARTUP_GRACE),
             has_caught_up: false,
+            is_inherited: false,
             held: BTreeMap::new(),
         }
+    }
+
+    /// A predecessor was up to date. Its policies count too, unless newer ones may be about to arrive.
+    pub(crate) fn inherit(&mut self, are_policies_behind: bool) {
+        (self.is_inherited, self.has_caught_up) = (true, !are_policies_behind);
+    }
+
+    /// Whether the containers of other hosts are known, as far as they will be.
+    pub(crate) fn is_up_to_date(&self) -> bool {
+        self.grace.is_none() || self.is_inherited
+    }
+
+    /// Whether other hosts may have names that are about to arrive.
+    pub(crate) fn awaits_names(&self) -> bool {
+        !self.is_up_to_date() && !self.has_caught_up
     }
 
     /// Keeps a neighbour's connection closed until the policies that are known now are in force.
@@ -139,10 +157,12 @@ impl Peer {
             stale.forwarding = true;
             stale.rules |= self.have_routes_or_addresses_changed();
         }
+        let awaited_names = self.derived.awaits_names();
         stale.rules |= self.derived.grace.take_if(|until| *until <= at).is_some();
         let are_held = self.derived.held.values().any(Option::is_none)
             && (self.derived.grace.is_none() || !self.cluster.is_behind());
         stale.rules |= are_held && !std::mem::replace(&mut self.derived.has_caught_up, true);
+        have_names_changed |= awaited_names != self.derived.awaits_names();
         if stale.rules || stale.links {
             self.derive_rules();
         }
@@ -371,7 +391,7 @@ impl Peer {
     pub(crate) fn service_rules(&self) -> ServiceRules {
         let mut rules = ServiceRules {
             services: self.derived.selectors.services.clone(),
-            is_complete: self.derived.grace.is_none(),
+            is_complete: self.derived.is_up_to_date(),
             ..ServiceRules::default()
         };
         if !rules.services.is_empty() {
@@ -400,7 +420,7 @@ impl Peer {
             },
             gateways,
             is_exposed: self.exposure.is_exposed(),
-            is_complete: self.derived.grace.is_none(),
+            is_complete: self.derived.is_up_to_date(),
         }
     }
 

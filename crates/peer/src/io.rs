@@ -89,7 +89,7 @@ pub enum Effect {
     FindEnded(Vec<ContainerId>),
     /// Routes, MACs or addresses have changed: replace the data plane's snapshot.
     Forwarding,
-    /// [`crate::Peer::resolvable_names`] has changed.
+    /// [`crate::Peer::resolvable_names`] or [`crate::Peer::awaits_names`] has changed.
     Names,
     /// These clients of the resolver have a Compose project that decides what some names mean.
     Clients(BTreeMap<IpAddr, Client>),

@@ -37,6 +37,8 @@ pub struct ClusterView {
     pub id: Option<String>,
     /// Where each node is reached by the others.
     pub nodes: BTreeMap<String, Option<IpAddr>>,
+    /// Whether any other node is ready.
+    pub has_ready_others: bool,
     /// Why it is not known which nodes there are or were, if so.
     pub nodes_unknown: Option<String>,
     /// Whether the list of nodes is up to date.
@@ -156,6 +158,13 @@ impl Cluster {
     /// Whether this host is a node of a cluster.
     pub(crate) fn is_node(&self) -> bool {
         self.view.is_some()
+    }
+
+    /// Whether this node has nobody to reach. It is no fault to be the last one, or the first.
+    pub(crate) fn is_only_node(&self) -> bool {
+        self.view
+            .as_ref()
+            .is_some_and(|view| !view.has_ready_others)
     }
 
     /// Whether newer policies may be about to arrive.

@@ -25,6 +25,7 @@ mod events;
 mod exposure;
 mod failure;
 mod gateways;
+mod handover;
 mod host_message;
 mod io;
 mod kernel;
@@ -48,10 +49,12 @@ use weft_api::{Cidr, ContainerId};
 use weft_dns::{Name, NameTable};
 use weft_ipam::{Pools, PoolsConfig};
 use weft_router::{Identity, Psk, Router};
+use weft_wire::{PeerName, PeerUid};
 
 pub use self::config::{Config, DnsConfig, IpamConfig, MeshConfig, Rule};
 pub use self::datapaths::DatapathChanges;
 pub use self::failure::{Failure, FailureKind};
+pub use self::handover::Handover;
 pub use self::io::{AddressMessage, Answer, Effect, Ended, Input, Pending, Setting, Ticket};
 pub use self::kubernetes::{ClusterPolicy, ClusterView};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
@@ -100,6 +103,10 @@ pub struct Start {
     pub ports: Option<BTreeSet<String>>,
     /// The host's addresses.
     pub addresses: Vec<Cidr>,
+    /// What is known of the Kubernetes cluster, if this host is a node of one.
+    pub cluster: Option<ClusterView>,
+    /// What the router that it replaces has passed on, if there is one.
+    pub handover: Option<Handover>,
     /// All its randomness comes from these: one for the router, one for the allocator.
     pub seeds: [[u8; 32]; 2],
 }
@@ -113,6 +120,11 @@ pub enum StartError {
     /// Its entries exceed what gossip can carry.
     #[error(transparent)]
     Gossip(#[from] weft_gossip::StartError),
+    /// The router that it was to replace is another peer.
+    #[error(
+        "the running router is the peer {0}, and this one would be another: give the same --name and --state-dir"
+    )]
+    OtherPeer(PeerName),
 }
 
 /// A complete peer, without its host. Call [`Peer::poll_effect`] until it returns `None` after every input and command.
@@ -154,6 +166,8 @@ struct Upkeep {
     /// How often the mesh has reported trouble.
     troubles: u64,
     is_stopping: bool,
+    /// The host is being reset, so it will not be back.
+    is_leaving: bool,
 }
 
 impl Peer {
@@ -161,7 +175,16 @@ impl Peer {
     ///
     /// # Errors
     /// [`StartError`].
-    pub fn new(config: Config, start: Start, now: Now) -> Result<Self, StartError> {
+    pub fn new(mut config: Config, mut start: Start, now: Now) -> Result<Self, StartError> {
+        let mut handover = start.handover.take();
+        if let Some(handover) = &handover {
+            handover.ensure_of(config.name)?;
+            // No start that follows a crash takes this number, so it need not be on the disk before it is used.
+            (config.uid, config.generation) =
+                (PeerUid(handover.uid), handover.generation.saturating_add(1));
+            // The predecessor has kept the list of interfaces up to date.
+            start.ports = None;
+        }
         let Start {
             state, password, ..
         } = &start;
@@ -171,7 +194,7 @@ impl Peer {
             state.history.passwords.clone(),
             password.as_ref(),
         );
-        let mut mesh = start_mesh(&config, &start, passwords.keys(), now)?;
+        let mut mesh = start_mesh(&config, &start, handover.as_mut(), passwords.keys(), now)?;
         password::publish(&passwords, &mut mesh, at);
         let mut warnings = Warnings::default();
         if let Some(objection) = passwords.objection(password.as_ref()) {
@@ -203,6 +226,7 @@ impl Peer {
                 terminations: 0,
                 troubles: 0,
                 is_stopping: false,
+                is_leaving: false,
             },
             warnings,
             derived: Derived::new(at),
@@ -218,8 +242,45 @@ impl Peer {
             config,
         };
         peer.set_addresses(start.addresses);
+        if let Some(view) = start.cluster {
+            peer.handle(Input::Cluster(Box::new(view)), now);
+        }
+        if let Some(handover) = handover {
+            peer.resume(handover, now);
+        }
         peer.derive(now);
+        peer.handle_mesh_events(now);
+        peer.mesh.complete_start(at);
         Ok(peer)
+    }
+
+    /// Brings the parts to where the predecessor's were, before anything is derived from them.
+    fn resume(&mut self, handover: Handover, now: Now) {
+        self.gateways = Gateways::resume(handover.gateways, now.instant);
+        self.containers
+            .interfaces
+            .expect(&handover.expected_ports, now.instant);
+        self.handle_mesh_events(now);
+        self.mesh.router.finish_resuming(now.instant);
+        self.handle_mesh_events(now);
+        let connected = self.mesh.router.connected().into_iter();
+        self.rejoining.neighbours = connected
+            .filter(|peer| handover.standings.contains(peer))
+            .collect();
+        if handover.is_up_to_date {
+            self.derived.inherit(self.cluster.is_behind());
+        }
+    }
+
+    /// Handles all events of the mesh, however many there are.
+    fn handle_mesh_events(&mut self, now: Now) {
+        loop {
+            match self.mesh.poll_event(now.instant) {
+                Some(event) => self.on_mesh(event, now),
+                None if self.mesh.has_events() => self.mesh.end_turn(),
+                None => return self.mesh.end_turn(),
+            }
+        }
     }
 
     /// The next effect for the host; `None` when there are none left, or when it is time for the host to look at its inputs.
@@ -274,6 +335,7 @@ impl Peer {
 fn start_mesh(
     config: &Config,
     start: &Start,
+    handover: Option<&mut Handover>,
     psks: Vec<Psk>,
     now: Now,
 ) -> Result<Mesh, StartError> {
@@ -289,11 +351,21 @@ fn start_mesh(
             targets.push(target);
         }
     }
+    let started = handover
+        .as_ref()
+        .map_or(time::started(config.generation), |handover| {
+            handover.started
+        });
     let mut router = Router::new(
-        config.router(start.identity.clone(), psks),
+        config.router(start.identity.clone(), psks, started),
         router_seed,
         now.instant,
     );
+    let learned = handover.and_then(|handover| {
+        let is_same_network = router.resume(handover.router.clone(), now.instant);
+        handover.is_up_to_date &= is_same_network;
+        is_same_network.then_some(&*handover)
+    });
     router.connect(&targets, true, now.instant);
     let pools = PoolsConfig {
         us: config.name,
@@ -320,12 +392,16 @@ fn start_mesh(
     }
     let settings = mesh::Settings {
         name: config.name,
-        info: config.peer_info(),
+        info: config.peer_info(started),
         domain,
         mac_gossip: config.mesh.mac_gossip,
         generation: config.generation,
     };
     let mut mesh = Mesh::new(settings, router, ipam, names, now.instant)?;
     mesh.set_latest(time::latest_run(now.unix_seconds()));
+    if let Some(handover) = learned {
+        mesh.resume_gossip(&handover.gossip, now.instant);
+        mesh.ipam.resume_leases(&handover.leases, now.instant);
+    }
     Ok(mesh)
 }

@@ -9,6 +9,7 @@ use serde_json::Value;
 use weft_dns::NameTable;
 use weft_gossip::Kind;
 use weft_ipam::{Cidr, Saved};
+use weft_wire::hex::unhex;
 use weft_wire::{NetworkKey, PeerName};
 use zeroize::Zeroizing;
 
@@ -255,24 +256,8 @@ impl From<&weft_dns::Record> for NameState {
 /// The engine label of a container whose real labels are unknown. Every policy isolates such a container.
 pub const LABELS_LOST: &str = "weft.labels-lost";
 
-/// Bytes as lower-case hex digits.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// A key of 32 bytes; `None` if the text is anything else.
 pub fn unhex_key(text: &str) -> Option<Zeroizing<[u8; 32]>> {
     let key = Zeroizing::new(unhex(text)?);
     key.as_slice().try_into().ok().map(Zeroizing::new)
-}
-
-/// What [`hex`] wrote.
-pub fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u8>> = text
-        .chars()
-        .map(|c| c.to_digit(16).and_then(|d| u8::try_from(d).ok()))
-        .collect();
-    let pairs = digits.as_deref()?.chunks_exact(2);
-    let is_whole = pairs.remainder().is_empty();
-    is_whole.then(|| pairs.map(|pair| (pair[0] << 4) | pair[1]).collect())
 }

@@ -214,7 +214,7 @@ pub struct Hello {
 
 crate::labelled! {
     /// Which cipher seals a session. In wire order.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
     pub enum Suite {
         /// AES-256-GCM (NIST SP 800-38D).
         Aes256Gcm = "aes-256-gcm",

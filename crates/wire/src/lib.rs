@@ -19,6 +19,8 @@ pub mod control;
 mod error;
 pub mod fast_datapath;
 pub mod frame;
+pub mod handover;
+pub mod hex;
 mod labelled;
 mod mac;
 pub mod message;

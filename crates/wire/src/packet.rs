@@ -58,7 +58,9 @@ const PIECE: u8 = 4;
 const PARITY: u8 = 5;
 
 /// Names a session at its receiver, who chose it at random.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+)]
 pub struct ReceiverIndex(pub u32);
 
 impl fmt::Display for ReceiverIndex {

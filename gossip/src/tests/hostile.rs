@@ -31,7 +31,7 @@ fn delta(run: Run, since: u64, sets: &[(&str, Option<&str>, u64)]) -> Vec<u8> {
         value: *value,
         version: *version,
     });
-    assert!(delta.add(run, known(last), since, sets));
+    assert!(delta.add(run, known(last), since, sets).is_some());
     delta.into_bytes()
 }
 

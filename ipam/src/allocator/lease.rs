@@ -6,7 +6,7 @@
 //! until they expire. We allocate, claim and grant only inside of that; see `docs/ipam-protocol.md`.
 //!
 //! Acknowledgements are never saved. A peer asks again after a start, so one that was restored from an old disk
-//! first learns what it has granted since.
+//! first learns what it has granted since. Only a successor in a handover gets them, since it has the very same ring.
 //!
 //! Invariant: an acknowledgement counts from when we asked for it, not from when it came.
 
@@ -15,9 +15,10 @@ pub(crate) mod elector;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
 
-use crate::addr::{Addr, Position, Span};
+use crate::addr::{Addr, Cidr, Position, Span};
 use crate::allocator::Allocator;
 use crate::decision::Decision;
 use crate::digest::{Digest, Fnv};
@@ -61,7 +62,58 @@ struct Asked {
     owned: Vec<Span>,
 }
 
+/// An elector's last acknowledgement, in a handover.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct HandedLease {
+    pub(crate) pool: Cidr,
+    elector: PeerName,
+    at: Duration,
+    owned: Vec<(Addr, Addr)>,
+}
+
+impl Elector {
+    fn new(now: Instant) -> Self {
+        Self {
+            again: now,
+            sent: now,
+            asked: None,
+            acked: None,
+            refused: false,
+            wait: MIN_RENEW_INTERVAL,
+        }
+    }
+}
+
 impl Lease {
+    /// Counts what a predecessor was acknowledged.
+    pub(crate) fn resume(&mut self, handed: &HandedLease, now: Instant) {
+        let owned = handed
+            .owned
+            .iter()
+            .map(|(first, last)| Span::between(*first, *last));
+        let elector = self
+            .electors
+            .entry(handed.elector)
+            .or_insert(Elector::new(now));
+        elector.acked = Some(Asked {
+            nonce: 0,
+            at: handed.at,
+            owned: owned.collect(),
+        });
+    }
+
+    pub(crate) fn hand_over(&self, pool: Cidr) -> impl Iterator<Item = HandedLease> {
+        self.electors.iter().filter_map(move |(elector, state)| {
+            let acked = state.acked.as_ref()?;
+            Some(HandedLease {
+                pool,
+                elector: *elector,
+                at: acked.at,
+                owned: acked.owned.iter().filter_map(|span| span.ends()).collect(),
+            })
+        })
+    }
+
     /// The ring was replaced: earlier acknowledgements are void.
     pub(crate) fn clear(&mut self) {
         self.electors.clear();
@@ -198,14 +250,11 @@ impl Allocator {
     ) -> Option<u32> {
         let at = self.clock.uptime(now);
         let live = self.is_live(elector);
-        let state = self.lease.electors.entry(elector).or_insert(Elector {
-            again: now,
-            sent: now,
-            asked: None,
-            acked: None,
-            refused: false,
-            wait: MIN_RENEW_INTERVAL,
-        });
+        let state = self
+            .lease
+            .electors
+            .entry(elector)
+            .or_insert(Elector::new(now));
         if state.again > now || !live {
             return None;
         }

@@ -7,8 +7,8 @@
 //! whether one container holds it all the time or several do one after the other. So for them these addresses
 //! stay in use ([`Allocator::in_use`]).
 //!
-//! For some minutes after a start, freed addresses are given out first even with a lease, because restarting
-//! containers may ask for them.
+//! With a lease, unused addresses go first, as always. For some minutes after a start the freed ones are remembered even
+//! then, because restarting containers may ask for them.
 //!
 //! Invariant: this peer has owned each of them since a container held it, and no container holds it now.
 

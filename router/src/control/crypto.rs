@@ -17,7 +17,7 @@ use x25519_dalek::x25519;
 use zeroize::{Zeroize, Zeroizing};
 
 const KEY_LEN: usize = 32;
-const TAG_LEN: usize = 16;
+pub(super) const TAG_LEN: usize = 16;
 
 /// Resolves X25519, SHA-256 and ChaCha20-Poly1305, and randomness from a seed.
 pub(super) struct Resolver {
@@ -155,7 +155,7 @@ impl Hash for Sha256 {
 
 /// Without a key before the first one is set: then nothing seals and nothing opens.
 #[derive(Default)]
-struct Aead(Option<AeadKey>);
+pub(super) struct Aead(Option<AeadKey>);
 
 impl Aead {
     fn seal(&self, nonce: u64, ad: &[u8], plaintext: &[u8], out: &mut [u8]) -> Option<usize> {
@@ -208,12 +208,15 @@ impl Cipher for Aead {
     }
 
     fn rekey(&mut self) {
-        let mut sealed = Zeroizing::new([0; KEY_LEN + TAG_LEN]);
-        self.encrypt(u64::MAX, &[], &[0; KEY_LEN], sealed.as_mut_slice());
-        if let Some(key) = sealed.first_chunk() {
-            self.set(key);
-        }
+        self.set(&next_key(self));
     }
+}
+
+/// Noise's `REKEY` (section 4.2).
+pub(super) fn next_key(cipher: &Aead) -> Zeroizing<[u8; KEY_LEN]> {
+    let mut sealed = Zeroizing::new([0; KEY_LEN + TAG_LEN]);
+    cipher.encrypt(u64::MAX, &[], &[0; KEY_LEN], sealed.as_mut_slice());
+    Zeroizing::new(sealed.first_chunk().copied().unwrap_or_default())
 }
 
 /// Four zero bytes and the counter, little-endian (Noise specification, section 12.3).

@@ -83,7 +83,8 @@ impl Inbox {
         Ok(Some(chunk))
     }
 
-    fn rest(&self) -> &[u8] {
+    /// The bytes that were not taken yet.
+    pub(super) fn rest(&self) -> &[u8] {
         self.bytes.get(self.at..).unwrap_or_default()
     }
 }

@@ -10,6 +10,7 @@
 //! Invariants: a message is handed on only if it came sealed under the handshake; the key of each
 //! direction is replaced (Noise `REKEY`) right after a [`Control::Key`] went that way.
 
+mod cipher_state;
 mod crypto;
 mod framing;
 mod handshake;
@@ -17,18 +18,22 @@ mod handshake;
 use std::fmt;
 use std::sync::Arc;
 
-use snow::{HandshakeState, TransportState};
+use serde::{Deserialize, Serialize};
+use snow::HandshakeState;
 use thiserror::Error;
 use weft_wire::Malformed;
 use weft_wire::codec::{Reader, Writer};
 use weft_wire::control::{Control, MAX_CONTROL, PREAMBLE_LEN, Refusal, RefusalReason};
+use weft_wire::handover::Bytes;
 use zeroize::Zeroizing;
 
+use cipher_state::CipherState;
+use crypto::TAG_LEN;
 use framing::{Chunk, ChunkError, Inbox, MAX_CHUNK};
 pub(crate) use handshake::{Credentials, PreambleError, Side};
 
 /// Names one control connection, from the dial or the accept to its end; never used twice.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ConnId(pub u64);
 
 impl fmt::Display for ConnId {
@@ -65,7 +70,8 @@ enum Stage {
         begun: Begun,
     },
     Sealed {
-        noise: Box<TransportState>,
+        sending: CipherState,
+        receiving: CipherState,
         /// The other side has sealed something, so it has finished the handshake too and does not
         /// refuse in clear any more.
         confirmed: bool,
@@ -101,6 +107,16 @@ impl Begun {
             Some((noise, payload.get(..len)?.to_vec()))
         })
     }
+}
+
+/// A [`Channel`] in a handover.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct HandedChannel {
+    sending: CipherState,
+    receiving: CipherState,
+    /// The start of a chunk, and the pieces of a message, whose rest is still to come.
+    unread: Bytes,
+    assembly: Bytes,
 }
 
 /// What came out of the bytes received.
@@ -217,7 +233,7 @@ impl Channel {
 
     /// Seals a message into the output.
     pub(crate) fn send(&mut self, message: &Control) -> Result<(), CannotSend> {
-        let Stage::Sealed { noise, .. } = &mut self.stage else {
+        let Stage::Sealed { sending, .. } = &mut self.stage else {
             return Err(CannotSend);
         };
         let body = Zeroizing::new(message.emit());
@@ -228,15 +244,11 @@ impl Channel {
         while let Some(piece) = pieces.next() {
             let more = u8::from(pieces.peek().is_some());
             let plain = Zeroizing::new([&[more], piece].concat());
-            let mut sealed = vec![0; plain.len() + TAG_LEN];
-            let len = noise
-                .write_message(&plain, &mut sealed)
-                .map_err(|_| CannotSend)?;
-            sealed.truncate(len);
+            let sealed = sending.encrypt(&plain).map_err(|_| CannotSend)?;
             Chunk::Transport(sealed).write(&mut self.output);
         }
         if matches!(message, Control::Key(_)) {
-            noise.rekey_outgoing();
+            sending.rekey();
         }
         Ok(())
     }
@@ -258,6 +270,40 @@ impl Channel {
     /// How many sealed pieces were opened; an increase shows that the other side is alive.
     pub(crate) fn opened(&self) -> u64 {
         self.opened
+    }
+
+    /// The state of a channel that is past its handshake. Only one of the two may send afterwards.
+    pub(crate) fn hand_over(&self) -> Option<HandedChannel> {
+        let Stage::Sealed {
+            sending, receiving, ..
+        } = &self.stage
+        else {
+            return None;
+        };
+        Some(HandedChannel {
+            sending: sending.clone(),
+            receiving: receiving.clone(),
+            unread: self.inbox.rest().into(),
+            assembly: self.assembly.as_slice().into(),
+        })
+    }
+
+    /// Continues where [`Self::hand_over`] was called.
+    pub(crate) fn resume(side: Side, handed: HandedChannel) -> Option<Self> {
+        let mut inbox = Inbox::default();
+        inbox.push(&handed.unread.0).ok()?;
+        Some(Self {
+            side,
+            stage: Stage::Sealed {
+                sending: handed.sending,
+                receiving: handed.receiving,
+                confirmed: true,
+            },
+            inbox,
+            output: Vec::new(),
+            assembly: handed.assembly.0.to_vec(),
+            opened: 0,
+        })
     }
 
     /// Returns whether the preamble was there.
@@ -332,11 +378,14 @@ impl Channel {
             .get_remote_static()
             .and_then(|key| key.try_into().ok())
             .ok_or(ChannelError::NotDue("a handshake without a key"))?;
-        let noise = noise
-            .into_transport_mode()
-            .map_err(ChannelError::Handshake)?;
+        let (first, second) = noise.dangerously_get_raw_split();
+        let (sending, receiving) = match self.side {
+            Side::Initiator => (first, second),
+            Side::Responder => (second, first),
+        };
         self.stage = Stage::Sealed {
-            noise: Box::new(noise),
+            sending: CipherState::new(sending),
+            receiving: CipherState::new(receiving),
             confirmed: false,
         };
         Ok(Some(Step::Secured { key, ciphers }))
@@ -357,12 +406,17 @@ impl Channel {
 
     /// Returns the message this piece completes, if it does.
     fn read_sealed(&mut self, sealed: &[u8]) -> Result<Option<Control>, ChannelError> {
-        let Stage::Sealed { noise, confirmed } = &mut self.stage else {
+        let Stage::Sealed {
+            receiving,
+            confirmed,
+            ..
+        } = &mut self.stage
+        else {
             return Err(ChannelError::NotDue("a sealed piece"));
         };
         let mut plain = Zeroizing::new(vec![0; sealed.len()]);
-        let len = noise
-            .read_message(sealed, &mut plain)
+        let len = receiving
+            .decrypt(sealed, &mut plain)
             .map_err(ChannelError::Sealed)?;
         *confirmed = true;
         self.opened += 1;
@@ -381,7 +435,7 @@ impl Channel {
             0 => {
                 let message = Control::parse(&Zeroizing::new(std::mem::take(&mut self.assembly)))?;
                 if matches!(message, Control::Key(_)) {
-                    noise.rekey_incoming();
+                    receiving.rekey();
                 }
                 Ok(Some(message))
             }
@@ -419,7 +473,6 @@ fn write_handshake(
     Ok(())
 }
 
-const TAG_LEN: usize = 16;
 /// What fits into a chunk with its kind, the tag and the flag of the piece.
 const MAX_PIECE: usize = MAX_CHUNK - 1 - TAG_LEN - 1;
 /// Before the handshake ends nothing is longer than a refusal (515 bytes) or a handshake message (96).
@@ -613,14 +666,13 @@ mod tests {
     fn pieces_beyond_the_longest_message_are_refused_before_they_end() {
         let mut pair = Pair::new(None, None);
         let _ = pair.handshake();
-        let Stage::Sealed { noise, .. } = &mut pair.a.stage else {
+        let Stage::Sealed { sending, .. } = &mut pair.a.stage else {
             panic!("not sealed");
         };
         let mut stream = vec![];
         for _ in 0..=MAX_CONTROL / MAX_PIECE {
-            let mut sealed = vec![0; MAX_CHUNK - 1];
-            noise
-                .write_message(&[&[1][..], &vec![0; MAX_PIECE]].concat(), &mut sealed)
+            let sealed = sending
+                .encrypt(&[&[1][..], &vec![0; MAX_PIECE]].concat())
                 .unwrap();
             Chunk::Transport(sealed).write(&mut stream);
         }

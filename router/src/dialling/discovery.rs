@@ -43,7 +43,7 @@ struct Known {
 }
 
 /// One peer and where it was or will be dialled.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Candidate {
     pub(crate) peer: PeerName,
     pub(crate) address: SocketAddr,

@@ -78,6 +78,8 @@ impl FromStr for Target {
     }
 }
 
+weft_wire::serde_as_text!(Target);
+
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.port, self.host.contains(':')) {
@@ -114,6 +116,8 @@ struct Entry {
     dial: Dial,
     /// Whom it led to last.
     peer: Option<PeerName>,
+    /// The static key that answered there last, even if it refused us.
+    key: Option<[u8; 32]>,
 }
 
 impl Targets {
@@ -124,6 +128,7 @@ impl Targets {
             let entry = self.entries.entry(target.clone()).or_insert_with(|| Entry {
                 dial: Dial::at(now),
                 peer: None,
+                key: None,
             });
             entry.dial.hurry(now);
         }
@@ -160,6 +165,24 @@ impl Targets {
     pub(crate) fn leads_to(&mut self, target: &Target, peer: PeerName) {
         if let Some(entry) = self.entries.get_mut(target) {
             entry.peer = Some(peer);
+        }
+    }
+
+    /// A handshake with this target has shown its key.
+    pub(crate) fn has_key(&mut self, target: &Target, key: [u8; 32]) {
+        if let Some(entry) = self.entries.get_mut(target) {
+            entry.key = Some(key);
+        }
+    }
+
+    /// A peer has proved this key: a target that has refused us with it leads to that peer.
+    pub(crate) fn identify(&mut self, key: [u8; 32], peer: PeerName) {
+        for entry in self
+            .entries
+            .values_mut()
+            .filter(|entry| entry.key == Some(key))
+        {
+            entry.peer.get_or_insert(peer);
         }
     }
 

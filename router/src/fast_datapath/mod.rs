@@ -26,6 +26,7 @@
 //! connection, or is held; each probe is acknowledged once.
 
 mod conditions;
+mod handover;
 mod probe;
 
 use std::collections::VecDeque;
@@ -41,6 +42,7 @@ use conditions::{WhySealed, obstacle};
 use probe::{MAX_UNACKED, MIN_ACKS, Offer, PROBE_INTERVAL, ProbeKey, ProbeState};
 
 pub(crate) use conditions::{Conditions, Support};
+pub(crate) use handover::HandedDatapath;
 
 /// Who carries frames to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -122,6 +122,10 @@ impl ProbeKey {
         Self(Zeroizing::new(key))
     }
 
+    pub(super) fn bytes(&self) -> &[u8] {
+        self.0.as_slice()
+    }
+
     pub(super) fn sign(&self, probe: &VxlanProbe) -> [u8; TAG_LEN] {
         let tag = hmac::sign(&self.key(), &probe.signed());
         tag.as_ref().first_chunk().copied().unwrap_or_default()

@@ -32,6 +32,11 @@ impl FloodNumber {
         Self(AtomicU32::new(start))
     }
 
+    /// Counts on from `next`.
+    pub fn set(&self, next: u32) {
+        self.0.store(next, Ordering::Relaxed);
+    }
+
     /// The number of the next frame.
     pub fn next(&self) -> u32 {
         self.0.fetch_add(1, Ordering::Relaxed)

@@ -53,7 +53,7 @@ pub(crate) struct Link {
 }
 
 /// Why a connection was opened.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Origin {
     /// They dialled.
     Inbound,

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
 
 use crate::ConnId;
 
 /// The name of a relayed connection, as we see it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Relay {
     /// The peer at the other end.
     pub(crate) peer: PeerName,
@@ -38,9 +39,14 @@ impl Relays {
         self.by_name.get(&relay).copied()
     }
 
+    /// The name of a connection, if it is relayed.
+    pub(crate) fn name(&self, conn: ConnId) -> Option<Relay> {
+        Some(self.by_conn.get(&conn)?.0)
+    }
+
     /// The peer at the other end, if the connection is relayed.
     pub(crate) fn peer(&self, conn: ConnId) -> Option<PeerName> {
-        Some(self.by_conn.get(&conn)?.0.peer)
+        Some(self.name(conn)?.peer)
     }
 
     pub(crate) fn contains(&self, conn: ConnId) -> bool {

@@ -21,6 +21,8 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
+use weft_wire::handover::Moment;
 use weft_wire::message::Heartbeat;
 
 /// The heartbeat of one connection over UDP.
@@ -43,7 +45,18 @@ pub(crate) struct Liveness {
     newest_reply: Option<u64>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A [`Liveness`] in a handover.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct HandedLiveness {
+    remote: SocketAddr,
+    state: State,
+    unanswered: u32,
+    replied_at: Option<Moment>,
+    rtt: Option<Duration>,
+    newest_request: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum State {
     Unproven,
     Alive,
@@ -66,6 +79,29 @@ impl Liveness {
             rtt: None,
             newest_request: None,
             newest_reply: None,
+        }
+    }
+
+    pub(crate) fn hand_over(&self, now: Instant) -> HandedLiveness {
+        HandedLiveness {
+            remote: self.remote,
+            state: self.state,
+            unanswered: self.unanswered,
+            replied_at: self.replied_at.map(|at| Moment::of(at, now)),
+            rtt: self.rtt,
+            newest_request: self.newest_request,
+        }
+    }
+
+    /// Continues with the predecessor's `epoch`, so that stamps keep growing.
+    pub(crate) fn resume(epoch: Instant, handed: &HandedLiveness, now: Instant) -> Self {
+        Self {
+            state: handed.state,
+            unanswered: handed.unanswered,
+            replied_at: handed.replied_at.map(|moment| moment.at(now)),
+            rtt: handed.rtt,
+            newest_request: handed.newest_request,
+            ..Self::new(epoch, handed.remote, now)
         }
     }
 

@@ -86,6 +86,14 @@ impl PathMtu {
         path
     }
 
+    /// Continues with the limit that a predecessor found.
+    pub(crate) fn resume(mtu: u16, limit: u16, now: Instant) -> Self {
+        let mut path = Self::new(mtu, now);
+        path.limit = limit.clamp(BASE_SIZE, path.useful);
+        path.raise(now);
+        path
+    }
+
     /// Starts over, because the peer's address has changed.
     pub(crate) fn begin(&mut self, now: Instant) {
         self.limit = BASE_SIZE;

@@ -304,6 +304,9 @@ impl Router {
         let announced = up.announced;
         link.stage = Stage::Up(Box::new(up));
         let (peer, remote, origin) = (hello.name, link.remote, link.origin.clone());
+        if let Some(key) = link.key {
+            self.targets.identify(key, peer);
+        }
         if origin == Origin::Inbound {
             self.handshakes.let_in(remote.ip(), now);
         }

@@ -9,6 +9,7 @@
 //! * `event_queue.rs`: the order in which events reach the caller.
 //! * `datapaths.rs`: which peers the kernel carries frames to.
 //! * `relayed_control.rs`: control connections that go over peers in between.
+//! * `handover.rs`: connections that go on in a successor.
 //! * `report.rs`: status reports.
 //!
 //! Invariants, checked by `check` in tests: `peers` names exactly the connections that are `Up`, each
@@ -23,6 +24,7 @@ mod connection_budget;
 mod datapaths;
 mod establishment;
 mod event_queue;
+mod handover;
 mod outbound;
 mod relayed_control;
 mod report;
@@ -62,6 +64,7 @@ use crate::{Config, ConnId, Event, Psk};
 use event_queue::EventQueue;
 use teardown::End;
 
+pub use handover::HandedRouter;
 pub use outbound::PeerInfo;
 
 /// The control side of one peer.
@@ -491,6 +494,9 @@ impl Router {
         match step {
             Step::Secured { key, ciphers } => {
                 link.key = Some(key);
+                if let Origin::Target(target) = &link.origin {
+                    self.targets.has_key(target, key);
+                }
                 link.ciphers = parse(&ciphers);
                 link.joins = joins(&ciphers);
                 // The accepting side answers when it has decided, so that nobody is connected at

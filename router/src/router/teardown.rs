@@ -262,11 +262,14 @@ impl Router {
     }
 
     /// The peer of a connection that ended as a duplicate: either refused as one, or while waiting
-    /// for that decision.
+    /// for that decision. So did one that tried another password than the connection that is up.
     fn connected_otherwise(&self, link: &Link, end: &End) -> Option<PeerName> {
         let duplicate = match end {
             End::Refuse(refusal) | End::Refused(refusal) => {
-                refusal.reason == RefusalReason::Duplicate
+                matches!(
+                    refusal.reason,
+                    RefusalReason::Duplicate | RefusalReason::WrongPassword
+                )
             }
             End::Broken(_) => false,
             End::Closed(_) => link.waits_for().is_some(),

@@ -98,7 +98,8 @@ impl Mesh {
             .get_or_insert(now + COALESCE + COALESCE_PER_PEER * peers);
     }
 
-    fn compute(&mut self) -> bool {
+    /// Works out the routes; returns whether they changed.
+    pub(crate) fn compute(&mut self) -> bool {
         self.due = None;
         let changed = !self.routes.follow_from(&self.graphs);
         if changed {

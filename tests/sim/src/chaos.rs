@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crate::broken::Broken;
+use crate::handover::Outcome;
 use crate::peer::Settings;
 use crate::world::{Delivery, World};
 
@@ -90,7 +91,9 @@ fn something_happens(world: &mut World) {
                 world.remove(c);
             }
         }
-        22..55 => talk(world),
+        22..50 => talk(world),
+        50..54 => drop(world.hand_over(a, Outcome::Done)),
+        54 => drop(world.hand_over(a, Outcome::Abandoned)),
         55..58 => world.trouble_disk(a),
         58..64 => world.connect(a, b),
         64..78 => cut_something(world, a, b),
@@ -189,7 +192,7 @@ fn join_or_leave(world: &mut World, a: usize) {
         world.fault("wave of leaves");
         for n in (0..count).filter(|n| n % 2 == a % 2) {
             world.fault("left and came back");
-            world.stop(n);
+            world.leave(n);
             let away = Duration::from_millis(world.random(60_000));
             world.later(away, Delivery::Start(n));
         }

@@ -102,7 +102,7 @@ fn a_host_whose_disk_was_put_back_and_whose_clock_is_behind_is_a_member_again() 
     world.settle();
     let backup = world.peers[1].disk.clone();
     world.run_secs(5);
-    world.stop(1);
+    world.leave(1);
     world.run_secs(5);
     world.peers[1].disk = backup;
     world.peers[1].clock.late = 86_400;

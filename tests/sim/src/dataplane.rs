@@ -305,6 +305,9 @@ impl World {
         datagram.extend_from_slice(rest);
         datagram.extend([0; TAG_LEN]);
         session.seal(&mut datagram).unwrap();
+        let Header { receiver, counter } = Header::parse(&datagram).unwrap();
+        let last = self.model.counters.insert((n, receiver), counter.0);
+        assert!(last < Some(counter.0), "n{n} has used a nonce twice");
         self.send_datagram(n, to, &datagram);
     }
 

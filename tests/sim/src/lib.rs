@@ -35,6 +35,7 @@ mod dataplane;
 mod decisions;
 mod disk;
 mod effects;
+mod handover;
 mod kernel;
 #[cfg(test)]
 mod liveness;

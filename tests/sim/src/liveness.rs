@@ -58,9 +58,19 @@ fn a_peer_out_of_reach_and_silent_loses_its_names_everywhere_and_nobody_brings_t
 }
 
 #[test]
-fn an_orderly_stop_withdraws_all_at_once() {
+fn a_stop_keeps_the_names_for_as_long_as_a_crash() {
     let mut world = full(44, 5);
     world.stop(1);
+    world.run_secs(14);
+    assert_eq!(names_of(&world, 0, 1), 1);
+    world.run_secs(4);
+    assert_eq!(names_of(&world, 0, 1), 0);
+}
+
+#[test]
+fn a_reset_withdraws_all_at_once() {
+    let mut world = full(44, 5);
+    world.leave(1);
     world.run_ms(500);
     for n in [0, 2, 3, 4] {
         assert_eq!(names_of(&world, n, 1), 0, "n{n}");

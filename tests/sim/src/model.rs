@@ -39,6 +39,8 @@ pub(crate) struct Model {
     pub(crate) errors: Vec<(usize, Failure)>,
     pub(crate) drops: BTreeMap<usize, u64>,
     pub(crate) relayed: u64,
+    /// The last counter that each peer has sealed with, by session.
+    pub(crate) counters: BTreeMap<(usize, weft_wire::packet::ReceiverIndex), u64>,
     pub(crate) conflicts: u64,
     pub(crate) taken_over: u64,
     /// Addresses that electors took from a dead peer.

@@ -10,7 +10,9 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 use weft_dns::NameTable;
 use weft_ipam::{Cidr, Init, Pools, Rules, Times};
-use weft_peer::{Config, DnsConfig, IpamConfig, MeshConfig, Rule, Start, Ticket, run_number};
+use weft_peer::{
+    Config, DnsConfig, Handover, IpamConfig, MeshConfig, Rule, Start, Ticket, run_number,
+};
 use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
 use weft_router::frames::session::SendSession;
 use weft_router::{ConnId, Identity, Psk, Router};
@@ -242,6 +244,12 @@ impl Peer {
 impl World {
     /// Starts a peer from its disk, as `src/start.rs` does.
     pub(crate) fn boot(&mut self, n: usize) {
+        let up = self.assemble(n, None);
+        self.begin(n, up);
+    }
+
+    /// A run that has done nothing yet.
+    pub(crate) fn assemble(&mut self, n: usize, handover: Option<Handover>) -> Up {
         let now = self.now_at(n);
         let uid = PeerUid(self.rng.next_u64());
         let seeds = [self.seed_bytes(), self.seed_bytes()];
@@ -255,13 +263,16 @@ impl World {
         let mut disk = peer.disk.clone();
         let sections = Arc::make_mut(&mut disk.sections);
         let is_new = sections.generation == 0;
-        sections.generation = run_number(now.unix_seconds(), random, sections.generation);
-        sections.stopped_cleanly = false;
-        let config = peer.config(uid, sections.generation, self.broken.of_peer());
-        // A new peer does not start without its disk, so its operator makes room.
-        let disk_failure = peer.drive.failure(self.now).filter(|_| !is_new);
-        if disk_failure.is_none() {
-            peer.disk = disk.clone();
+        let generation = run_number(now.unix_seconds(), random, sections.generation);
+        let config = peer.config(uid, generation, self.broken.of_peer());
+        let mut disk_failure = None;
+        if handover.is_none() {
+            (sections.generation, sections.stopped_cleanly) = (generation, false);
+            // A new peer does not start without its disk, so its operator makes room.
+            disk_failure = peer.drive.failure(self.now).filter(|_| !is_new);
+            if disk_failure.is_none() {
+                peer.disk = disk.clone();
+            }
         }
         let start = Start {
             identity: peer.identity.clone(),
@@ -270,10 +281,12 @@ impl World {
             disk_failure,
             ports: Some(ports),
             addresses: Vec::new(),
+            cluster: None,
+            handover,
             seeds,
         };
         let run = weft_peer::Peer::new(config, start, now).unwrap();
-        peer.up = Some(Up {
+        Up {
             names: run.mesh().names().clone(),
             forwarding: Forwarding::empty(run.mesh().macs().table().view()),
             peer: run,
@@ -286,7 +299,12 @@ impl World {
             receivers: BTreeMap::new(),
             duplicates: DuplicateFilter::default(),
             numbers: FloodNumber::starting_at(flood_start),
-        });
+        }
+    }
+
+    /// Lets a run begin.
+    pub(crate) fn begin(&mut self, n: usize, up: Up) {
+        self.peers[n].up = Some(up);
         self.check_kept(n);
         self.work(n);
         // Callers that got no answer, because the peer went, ask again.

@@ -148,7 +148,7 @@ fn the_names_of_a_peer_that_is_gone_go_with_it() {
     world.settle();
     assert_eq!(world.peers[0].up().names.records().count(), 3);
 
-    world.stop(1);
+    world.leave(1);
     world.run_secs(1);
     assert_eq!(world.peers[0].up().names.records().count(), 2);
     world.kill(2, true);

@@ -120,6 +120,8 @@ pub(crate) const FAULTS: &[&str] = &[
     "disk stalled",
     "down during a revocation",
     "electors restarted",
+    "handed over",
+    "handover abandoned",
     "kernel refused",
     "kernel stalled",
     "killed",

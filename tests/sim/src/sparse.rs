@@ -58,7 +58,7 @@ fn a_mesh_that_grows_thins_out_and_one_that_shrinks_is_full_again() {
     world.settle();
 
     for n in 6..26 {
-        world.stop(n);
+        world.leave(n);
     }
     // Who was refused by a peer that was full asks again after minutes.
     let is_full = |world: &World| {

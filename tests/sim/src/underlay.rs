@@ -289,14 +289,21 @@ impl World {
 
     /// A process is gone: the kernel ends its connections, unless the power went too.
     pub(crate) fn drop_pipes_of(&mut self, n: usize, silently: bool) {
+        if silently {
+            self.net.pipes.retain(|end, _| end.0 != n);
+        }
+        self.close_pipes_of(n, |_| true);
+    }
+
+    /// Ends a peer's dials, and those of its connections that are selected.
+    pub(crate) fn close_pipes_of(&mut self, n: usize, is_closed: impl Fn(ConnId) -> bool) {
         self.net.dialling.retain(|end| end.0 != n);
         let ends: Vec<_> = self.net.pipes.keys().copied().collect();
-        for end in ends.into_iter().filter(|end| end.0 == n) {
-            if silently {
-                self.net.pipes.remove(&end);
-            } else {
-                self.close(end);
-            }
+        for end in ends
+            .into_iter()
+            .filter(|end| end.0 == n && is_closed(end.2))
+        {
+            self.close(end);
         }
     }
 

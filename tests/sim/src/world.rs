@@ -317,8 +317,16 @@ impl World {
         if peer.up.take().is_some_and(|up| up.writer.is_writing) {
             self.fault("write lost");
         }
+        self.forget_requests(n);
+    }
+
+    /// What callers and the peer itself have asked of a run is not answered any more.
+    pub(crate) fn forget_requests(&mut self, n: usize) {
         let containers = &self.model.containers;
         self.model.asked.retain(|c| containers[*c].host != n);
+        self.queue.retain(
+            |_, delivery| !matches!(delivery, Delivery::Reconciled(host, ..) if *host == n),
+        );
     }
 
     pub(crate) fn start(&mut self, n: usize) {
@@ -354,6 +362,15 @@ impl World {
 
     /// Ends in order, as `weft stop` does.
     pub(crate) fn stop(&mut self, n: usize) {
+        self.end_in_order(n, false);
+    }
+
+    /// Ends with a farewell, as before `weft reset`.
+    pub(crate) fn leave(&mut self, n: usize) {
+        self.end_in_order(n, true);
+    }
+
+    fn end_in_order(&mut self, n: usize, is_leaving: bool) {
         let run = self.peers[n].run;
         let step = |world: &mut Self, call: fn(&mut weft_peer::Peer, Now)| {
             let now = world.now_at(n);
@@ -366,9 +383,11 @@ impl World {
         while self.peers[n].running(run).is_some_and(|up| !up.is_saved()) {
             self.run_ms(10);
         }
-        step(self, weft_peer::Peer::say_farewell);
-        self.run_ms(100);
-        step(self, weft_peer::Peer::shut_down);
+        if is_leaving {
+            step(self, weft_peer::Peer::say_farewell);
+            self.run_ms(100);
+            step(self, weft_peer::Peer::shut_down);
+        }
         self.run_ms(50);
         if self.peers[n].running(run).is_some() {
             self.kill(n, false);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft_api::report::{Encryption, Router, TargetStatus};
+use weft_api::report::{Encryption, Peer, Reach, Router, TargetStatus};
 use weft_api::{Called, Client, Report};
 use weft_linux::executor::block_on;
 
@@ -70,7 +70,7 @@ fn words(report: &Report) -> Vec<String> {
     let connected: Vec<&str> = router
         .target_status
         .iter()
-        .filter(|target| target.connected)
+        .filter(|target| is_reached(router, target))
         .map(|target| target.target.as_str())
         .collect();
     let us = &router.nickname;
@@ -127,12 +127,29 @@ fn is_answered(router: &Router) -> bool {
     if !targets.iter().any(|target| target.connected) {
         return targets.iter().all(is_settled);
     }
+    if targets
+        .iter()
+        .any(|target| target.connected && !is_reached(router, target))
+    {
+        return false;
+    }
     // Its version comes by gossip, together with the settings that there may be warnings about.
     router
         .peers
         .iter()
         .filter(|peer| peer.name != router.name)
         .any(|peer| peer.version.is_some())
+}
+
+/// Whether frames flow to a target. Its connection comes first.
+fn is_reached(router: &Router, target: &TargetStatus) -> bool {
+    let is_it = |peer: &&Peer| Some(peer.name) == target.peer;
+    target.connected
+        && router
+            .peers
+            .iter()
+            .find(is_it)
+            .is_some_and(|peer| peer.reachable != Reach::Unreachable)
 }
 
 fn is_settled(target: &TargetStatus) -> bool {

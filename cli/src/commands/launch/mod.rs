@@ -53,6 +53,18 @@ pub struct LaunchArgs {
     /// Stay in the foreground, log to standard error, tell the service manager when ready
     #[arg(long, env = "WEFT_FOREGROUND", value_parser = FalseyValueParser::new())]
     pub foreground: bool,
+    /// Take over from a router that is running, without loss; `weft restart` also keeps its settings
+    ///
+    /// In the foreground, and outside systemd, a router with this flag does not exit when it is replaced
+    /// in turn: it stands by, and runs again if its successor ends.
+    #[arg(long, env = "WEFT_TAKEOVER", value_parser = FalseyValueParser::new())]
+    pub takeover: bool,
+    /// Set by `launch` for the router that it puts into the background
+    #[arg(long, hide = true, env = "WEFT_DETACHED", value_parser = FalseyValueParser::new())]
+    pub detached: bool,
+    /// Set by a router that was replaced, for itself
+    #[arg(long, hide = true, env = "WEFT_STANDING_BY", value_parser = FalseyValueParser::new())]
+    pub standing_by: bool,
     /// Connect again to the peers of the last run: those given to `launch` and `connect`; the default
     #[arg(long, env = "WEFT_RESUME", value_parser = FalseyValueParser::new())]
     pub resume: bool,

@@ -7,7 +7,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
@@ -26,9 +26,12 @@ pub struct SetupKubernetesArgs {
     /// Take plugin and network away again
     #[arg(long)]
     pub undo: bool,
-    /// Stay until ended by a signal, and then take the network away if weft was removed from the cluster
+    /// Stay and put back what is removed; when ended by a signal, take the network away if weft was removed from the cluster
     #[arg(long, conflicts_with = "undo")]
     pub stay: bool,
+    /// Change nothing, and fail unless plugin and network are in place
+    #[arg(long, conflicts_with_all = ["undo", "stay"])]
+    pub check: bool,
     /// Where plugins are
     #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = weft_engines::cni::setup::BIN_DIR)]
     pub bin_dir: PathBuf,
@@ -46,6 +49,14 @@ pub struct SetupKubernetesArgs {
 }
 
 pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
+    if args.check {
+        let is_set_up = setup::is_on_node(&args.bin_dir, &args.conf_dir);
+        ensure!(
+            is_set_up,
+            "this node has no network for pods yet: `weft setup kubernetes` says what it waits for"
+        );
+        return Ok(());
+    }
     if args.undo {
         setup::remove(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
         caller.explain(&setup::notes(&args.conf_dir));
@@ -53,21 +64,29 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done
     }
     let mut end = signal(SignalKind::terminate()).context("cannot start")?;
     tokio::select! {
-        done = make_node(caller, args) => {
-            done?;
-            if !args.stay {
-                return Ok(());
-            }
-            end.recv().await;
-        }
+        done = keep_node(caller, args) => return done,
         _ = end.recv() => {}
     }
-    if args.stay && is_removed(&args.kubernetes_account).await {
+    if args.stay && is_removed(&args.kubernetes_account, &caller.client).await {
         setup::leave_node(&args.conf_dir).context(NOT_SET_UP)?;
         let note = "weft was removed from the cluster: this node waits for another network";
         caller.output.note(note);
     }
     Ok(())
+}
+
+/// Sets the node up and, with `--stay`, does so again whenever one of its files is removed.
+async fn keep_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
+    make_node(caller, args).await?;
+    if !args.stay {
+        return Ok(());
+    }
+    loop {
+        sleep(RETRY).await;
+        if !setup::is_on_node(&args.bin_dir, &args.conf_dir) {
+            make_node(caller, args).await?;
+        }
+    }
 }
 
 async fn make_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
@@ -116,25 +135,28 @@ async fn expose_gateway(caller: &mut Caller) -> Done {
 
 /// Whether weft has been removed from the cluster: unlike an upgrade, `kubectl delete -f` revokes the service account's
 /// permissions before it stops the pods.
-async fn is_removed(account: &Path) -> bool {
+async fn is_removed(account: &Path, router: &weft_api::Client) -> bool {
     let variable = |name: &str| env::var(name).ok();
     let Ok(account) = Account::new(account, variable) else {
         return false;
     };
-    let client = Client::new(account);
-    let nodes = client
+    let nodes = Client::new(account)
         .get::<serde_json::Value>("/api/v1/nodes?limit=1")
         .await;
-    matches!(
-        nodes,
-        Err(ApiError::Refused {
-            status: 401 | 403,
-            ..
-        })
-    )
+    match nodes {
+        Err(ApiError::Refused { status: 403, .. }) => true,
+        // The token also ends with a pod that is deleted by force, which has a successor.
+        Err(ApiError::Refused { status: 401, .. }) => {
+            sleep(SUCCESSOR_TIMEOUT).await;
+            router.network().await.is_err()
+        }
+        Ok(_) | Err(_) => false,
+    }
 }
 
-/// The retry interval while the router is not running.
+/// How long the next pod may take to start its router: less than Kubernetes gives this one to end.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(15);
+/// How often the router is tried while it is not running, and the files are looked for.
 const RETRY: Duration = Duration::from_millis(500);
 
 #[cfg(test)]

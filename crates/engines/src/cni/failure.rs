@@ -16,6 +16,7 @@ pub(super) struct Failure {
     code: u32,
     message: String,
     details: String,
+    is_router_missing: bool,
 }
 
 impl Failure {
@@ -24,6 +25,7 @@ impl Failure {
             code,
             message: format!("weft: {message}"),
             details: String::new(),
+            is_router_missing: false,
         }
     }
 
@@ -56,8 +58,19 @@ impl Failure {
         Self::new(100, why)
     }
 
-    pub(super) fn not_ready(error: &CallError) -> Self {
-        Self::new(50, error)
+    /// The same as an answer to `STATUS`.
+    pub(super) fn not_ready(self) -> Self {
+        Self { code: 50, ..self }
+    }
+
+    /// The same on a node of Kubernetes, where nobody launches a router by hand.
+    pub(super) fn on_node(self) -> Self {
+        let why = "no router runs on this node: see `kubectl get pods -n kube-system -l app=weft -o wide`";
+        if self.is_router_missing {
+            Self::new(self.code, why)
+        } else {
+            self
+        }
     }
 
     /// Anything that went wrong while a container was attached.
@@ -91,6 +104,7 @@ impl From<CallError> for Failure {
         } else {
             Self::attaching(&error)
         };
+        failure.is_router_missing = matches!(error, CallError::NotRunning { .. });
         failure.details = error.hint().unwrap_or_default().to_owned();
         failure
     }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! `config` parses the input and `answer` builds the output; `add` creates an interface, `del` removes it and cleans
-//! up; `netavark` does the same for podman's protocol. The program is `weft` itself, named [`NAME`].
+//! up; `netavark` does the same for podman's protocol, and `portmap` adapts that plugin. The program is `weft` itself, named [`NAME`].
 //!
 //! Invariants: a failed `ADD` leaves nothing behind; `DEL` always succeeds, and updates that did not reach the router
 //! are sent with the next call.
@@ -16,6 +16,7 @@ mod config;
 mod del;
 mod failure;
 pub mod netavark;
+pub mod portmap;
 pub mod setup;
 
 use std::io::{Read, Write};
@@ -70,18 +71,28 @@ async fn answer_to(text: &str) -> Result<String, Failure> {
     }
     let config = Config::parse(text)?;
     let client = Client::new(&config.socket);
+    let in_words = |failure: Failure| {
+        if config.services {
+            failure.on_node()
+        } else {
+            failure
+        }
+    };
     match command.as_str() {
         "ADD" => {
-            let call = Call::of_environment(&config)?;
+            let (call, client) = (Call::of_environment(&config)?, client.patient());
             del::free_leftovers(&client).await;
-            return Ok(add::add(&client, &config, &call).await?.json(&config));
+            return Ok(add::add(&client, &config, &call)
+                .await
+                .map_err(in_words)?
+                .json(&config));
         }
         "DEL" => del::del(&client, &Call::of_environment(&config)?).await,
         "CHECK" => add::check(&client, &Call::of_environment(&config)?).await?,
         "GC" => del::collect(&client, &config).await?,
         "STATUS" => {
-            let ready = client.ready().await;
-            ready.map_err(|error| Failure::not_ready(&error))?;
+            let ready = client.patient().ready().await;
+            ready.map_err(|error| in_words(Failure::from(error).not_ready()))?;
         }
         _ => return Err(Failure::variable("CNI_COMMAND", "is not a known command")),
     }

@@ -143,7 +143,7 @@ fn setup(text: &str, netns: &str) -> anyhow::Result<Value> {
         );
     }
     let (config, call) = question.in_words_of_cni(netns)?;
-    let client = Client::new(&config.socket);
+    let client = Client::new(&config.socket).patient();
     let made = block_on(async {
         del::free_leftovers(&client).await;
         add::add(&client, &config, &call).await

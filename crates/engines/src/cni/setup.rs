@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use weft_linux::files;
 
-use super::NAME;
+use super::{NAME, portmap};
 use crate::replace;
 
 /// Where container engines look for plugins.
@@ -24,7 +24,7 @@ pub const DRIVER: &str = "weft";
 pub const DRIVER_DIR: &str = "/usr/local/lib/netavark";
 const CONF: &str = "10-weft.conflist";
 /// Where Debian has the plugins that every engine brings.
-const DEBIAN_BIN_DIR: &str = "/usr/lib/cni";
+pub(super) const DEBIAN_BIN_DIR: &str = "/usr/lib/cni";
 
 /// Installs the plugin and the network configuration; returns the paths written.
 ///
@@ -32,7 +32,7 @@ const DEBIAN_BIN_DIR: &str = "/usr/lib/cni";
 /// A directory or file cannot be made.
 pub fn install(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     let program = link(bin, NAME)?;
-    Ok([program, describe(conf, has_portmap(bin), false)?])
+    Ok([program, describe(conf, has_portmap(bin), Kind::Host)?])
 }
 
 /// The same for a Kubernetes node. The directories are the node's and we may be in a container, so the program is
@@ -45,7 +45,20 @@ pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     fs::create_dir_all(bin)?;
     let mut own = File::open(env::current_exe()?)?;
     replace(&program, 0o755, |copy| io::copy(&mut own, copy).map(drop))?;
-    Ok([program, describe(conf, has_portmap(bin), true)?])
+    // It stays whole if an earlier release replaces the program.
+    let fresh = bin.join(format!(".{}-{}", portmap::NAME, std::process::id()));
+    files::remove_if_present(&fresh)?;
+    fs::hard_link(&program, &fresh)?;
+    fs::rename(&fresh, bin.join(portmap::NAME))?;
+    files::remove_if_present(&fresh)?;
+    Ok([program, describe(conf, has_portmap(bin), Kind::Node)?])
+}
+
+/// Whether the files that [`install_on_node`] writes are there.
+pub fn is_on_node(bin: &Path, conf: &Path) -> bool {
+    [bin.join(NAME), bin.join(portmap::NAME), conf.join(CONF)]
+        .iter()
+        .all(|file| file.exists())
 }
 
 /// Whether the `portmap` plugin, which provides host ports, is installed.
@@ -74,10 +87,14 @@ fn is_users(network: &Path) -> bool {
         return false;
     };
     let found = serde_json::from_slice::<Value>(&text).unwrap_or_default();
-    let variants = [(false, false), (false, true), (true, false), (true, true)];
-    !variants
+    let is_it = |kind| {
+        [false, true]
+            .into_iter()
+            .any(|has_portmap| found == configuration(has_portmap, kind))
+    };
+    ![Kind::Host, Kind::Node, Kind::NodeWithoutStatus]
         .into_iter()
-        .any(|(has_portmap, is_node)| found == configuration(has_portmap, is_node))
+        .any(is_it)
 }
 
 /// What the user should know of a directory of networks after setup, or after undoing it.
@@ -107,11 +124,11 @@ pub fn notes(conf: &Path) -> Vec<String> {
     notes
 }
 
-fn describe(conf: &Path, has_portmap: bool, is_node: bool) -> io::Result<PathBuf> {
+fn describe(conf: &Path, has_portmap: bool, kind: Kind) -> io::Result<PathBuf> {
     fs::create_dir_all(conf)?;
     let network = conf.join(CONF);
     if !is_users(&network) {
-        let text = format!("{:#}\n", configuration(has_portmap, is_node));
+        let text = format!("{:#}\n", configuration(has_portmap, kind));
         replace(&network, 0o644, |file| file.write_all(text.as_bytes()))?;
     }
     Ok(network)
@@ -168,6 +185,7 @@ fn is_foreign(path: &Path) -> bool {
 /// A file cannot be removed.
 pub fn remove(bin: &Path, conf: &Path) -> io::Result<()> {
     unlink(bin, NAME)?;
+    files::remove_if_present(&bin.join(portmap::NAME))?;
     let network = conf.join(CONF);
     if is_users(&network) {
         return Ok(());
@@ -175,18 +193,27 @@ pub fn remove(bin: &Path, conf: &Path) -> io::Result<()> {
     files::remove_if_present(&network)
 }
 
-fn configuration(has_portmap: bool, is_node: bool) -> Value {
+/// Whom a configuration is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Host,
+    Node,
+    /// A node of release 0.2.0.
+    NodeWithoutStatus,
+}
+
+fn configuration(has_portmap: bool, kind: Kind) -> Value {
     let mut weft = json!({
         "type": NAME,
         "isDefaultGateway": true,
         "ipMasq": true,
         "capabilities": { "ips": true, "mac": true, "aliases": true },
     });
-    if let (true, Some(weft)) = (is_node, weft.as_object_mut()) {
+    if let (true, Some(weft)) = (kind != Kind::Host, weft.as_object_mut()) {
         weft.insert("services".to_owned(), json!(true));
     }
     let portmap = json!({
-        "type": "portmap",
+        "type": if kind == Kind::Node { portmap::NAME } else { "portmap" },
         "capabilities": { "portMappings": true },
         "snat": true,
     });
@@ -194,7 +221,12 @@ fn configuration(has_portmap: bool, is_node: bool) -> Value {
         .into_iter()
         .chain(has_portmap.then_some(portmap))
         .collect();
-    json!({ "cniVersion": "1.0.0", "name": "weft", "plugins": plugins })
+    let mut list = json!({ "cniVersion": "1.0.0", "name": "weft", "plugins": plugins });
+    // Engines that know `STATUS` choose from these; the others do not know the key.
+    if let (Kind::Node, Some(list)) = (kind, list.as_object_mut()) {
+        list.insert("cniVersions".to_owned(), json!(["1.0.0", "1.1.0"]));
+    }
+    list
 }
 
 #[cfg(test)]
@@ -211,6 +243,7 @@ mod tests {
         // A program that runs cannot be written to, and a link would lead out of the container.
         symlink("/nonexistent", bin.join(NAME)).unwrap();
         fs::write(bin.join("portmap"), "").unwrap();
+        describe(&conf, true, Kind::NodeWithoutStatus).unwrap();
         for _ in 0..2 {
             let [program, network] = install_on_node(&bin, &conf).unwrap();
             assert!(fs::symlink_metadata(&program).unwrap().is_file());
@@ -220,9 +253,9 @@ mod tests {
             let list: serde_json::Value =
                 serde_json::from_str(&fs::read_to_string(network).unwrap()).unwrap();
             assert_eq!(list["plugins"][0]["services"], true);
-            assert_eq!(list["plugins"][1]["type"], "portmap");
+            assert_eq!(list["plugins"][1]["type"], portmap::NAME);
             let names = |dir: &Path| fs::read_dir(dir).unwrap().count();
-            assert_eq!((names(&bin), names(&conf)), (2, 1), "nothing else is left");
+            assert_eq!((names(&bin), names(&conf)), (3, 1), "nothing else is left");
         }
         leave_node(&conf).unwrap();
         assert!(bin.join(NAME).exists() && fs::read_dir(&conf).unwrap().next().is_none());

@@ -231,7 +231,7 @@ impl FastDatapath {
     }
 
     /// Removes the device, and then its guard.
-    pub(super) async fn close(&mut self) {
+    async fn close(&mut self) {
         (self.device, self.inherited, self.listener) = (None, None, JoinSet::new());
         if !self.is_in_use {
             return;

@@ -91,7 +91,7 @@ pub struct Started {
     /// The driver.
     pub kernel: Kernel,
     /// The default network's TAP.
-    pub tap: Tap,
+    pub tap: Arc<Tap>,
     /// Its reports. The parts wait while these are not read.
     pub reports: mpsc::Receiver<Report>,
     /// The host's ends of containers' interfaces; `None` if they cannot be listed.
@@ -139,8 +139,6 @@ pub struct Kernel {
     feeds: Vec<Feed>,
     queue: Arc<FdbQueue>,
     taps: watch::Receiver<Taps>,
-    /// Asks for the removal of the VXLAN.
-    stop: oneshot::Sender<()>,
     /// Each thread holds a receiver.
     running: watch::Sender<()>,
 }
@@ -153,22 +151,30 @@ impl std::fmt::Debug for Kernel {
 
 impl Kernel {
     /// Brings the default network's bridge and TAP up. Nothing else changes until a part has a version above 0; repairs
-    /// and placements begin with that of the links.
+    /// and placements begin with that of the links. A predecessor's TAPs are `inherited`, and can be used at once.
     ///
     /// # Errors
     /// Something essential to forwarding is unavailable: there is no TUN device, permission is denied, or another
     /// router uses the TAP.
-    pub async fn start(config: KernelConfig) -> Result<Started, StartError> {
+    pub async fn start(
+        config: KernelConfig,
+        mut inherited: BTreeMap<NetworkKey, Tap>,
+    ) -> Result<Started, StartError> {
         let netlink = Netlink::new()?;
         let default = Switch::new(&config, &NetworkKey::Default, &config.links);
-        let tap = default.bring_up(&netlink, config.tap_queues).await?;
+        let tap = inherited.remove(&NetworkKey::Default).map(Arc::new);
+        let tap = default.bring_up(&netlink, config.tap_queues, tap).await?;
+        let taps = inherited
+            .into_iter()
+            .map(|(key, tap)| (key, Arc::new(tap)))
+            .collect();
         let ports = netlink.list_links(config.port_prefix).await;
         let ports = ports
             .inspect_err(|error| debug!(%error, "cannot list the containers' veth interfaces"));
         let addresses = links::host_addresses(&netlink).await.unwrap_or_default();
         let (sender, reports) = mpsc::channel(MAX_REPORTS);
         Ok(Started {
-            kernel: Self::start_parts(Arc::new(config), netlink, Reports(sender)).await?,
+            kernel: Self::start_parts(Arc::new(config), netlink, Reports(sender), taps).await?,
             tap,
             reports,
             ports: ports.ok().map(BTreeSet::from_iter),
@@ -180,11 +186,11 @@ impl Kernel {
         config: Arc<KernelConfig>,
         netlink: Netlink,
         reports: Reports,
+        taps: Taps,
     ) -> Result<Self, StartError> {
-        let (publish_taps, taps) = watch::channel(Taps::new());
+        let (publish_taps, taps) = watch::channel(taps);
         let (publish_switches, switches) = watch::channel(Versioned::<Switches>::default());
         let (publish_device, device) = watch::channel(Versioned::default());
-        let (stop, stopped) = oneshot::channel();
         let mut kernel = Self {
             config,
             netlink,
@@ -192,7 +198,6 @@ impl Kernel {
             feeds: Vec::new(),
             queue: Arc::default(),
             taps,
-            stop,
             running: watch::Sender::new(()),
         };
         let (ranges, bridges) = (kernel.feed(|all| &all.ranges), switches.clone());
@@ -230,16 +235,10 @@ impl Kernel {
             drive(&mut macs, switches, None, &reports).await;
         };
         kernel.spawn("Macs", macs).await?;
-        let specs = kernel.feed(|all| &all.fast_datapath);
-        let fast_datapath = async move |context: Context| {
-            let reports = context.reports.clone();
-            let mut part = FastDatapath::new(context, publish_device);
-            drive(&mut part, specs, Some(Part::FastDatapath), &reports).await;
-            if stopped.await.is_ok() {
-                part.close().await;
-            }
-        };
-        kernel.spawn("FastDatapath", fast_datapath).await?;
+        let fast_datapath = |context| FastDatapath::new(context, publish_device);
+        kernel
+            .start_part(Part::FastDatapath, |all| &all.fast_datapath, fast_datapath)
+            .await?;
         Ok(kernel)
     }
 
@@ -351,12 +350,10 @@ impl Kernel {
         self.netlink.clone()
     }
 
-    /// Removes the VXLAN and its guard; everything else stays for the next run. Waits for the parts to end, so that no
-    /// firewall tool writes a rule after `weft reset` has removed them.
-    pub async fn stop(self) {
-        // An error means that the part has ended already.
-        let _ = self.stop.send(());
-        drop(self.feeds);
+    /// Leaves everything as it is, for the next run. Waits for the parts to end, so that no firewall tool writes a rule
+    /// after that run, or `weft reset`, has begun.
+    pub async fn stop(&mut self) {
+        self.feeds.clear();
         if timeout(STOP_TIMEOUT, self.running.closed()).await.is_err() {
             warn!(
                 "the kernel or a firewall tool is slow: a change of links or rules may be unfinished"

@@ -117,6 +117,41 @@ impl Station {
         .await?
     }
 
+    /// The station behind this link, whose sockets a predecessor has passed on. Unless they `are_wanted`, and its
+    /// MTU is still the bridge's, it is removed to make room for a new one.
+    pub async fn inherit(
+        netlink: &Netlink,
+        link: &str,
+        side: Side,
+        addr: Ipv4Addr,
+        are_wanted: bool,
+    ) -> Option<Self> {
+        let found = netlink.link(link).await.ok()?;
+        let fits = match &side {
+            Side::Host => true,
+            Side::Bridge(bridge) => netlink
+                .link(bridge)
+                .await
+                .is_ok_and(|bridge| mtu_of(&bridge) == mtu_of(&found)),
+        };
+        if !fits || !are_wanted {
+            // Otherwise it goes with the predecessor.
+            let _ = netlink.del_link(link).await;
+            return None;
+        }
+        Some(Self {
+            side,
+            addr,
+            link: link.to_owned(),
+            index: found.header.index,
+        })
+    }
+
+    /// The name of the host's end of its link.
+    pub fn link(&self) -> &str {
+        &self.link
+    }
+
     /// Whether those on its side still reach it, as far as the host's part goes.
     pub async fn is_reachable(&self, netlink: &Netlink) -> bool {
         let Ok(link) = netlink.link(&self.link).await else {

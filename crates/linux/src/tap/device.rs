@@ -64,7 +64,18 @@ pub(super) fn open_first(name: &str, kind: c_int) -> io::Result<File> {
 
 /// The flags that a device has.
 pub(super) fn flags(file: &File) -> io::Result<c_int> {
-    request(file, libc::TUNGETIFF, "", 0)
+    let ifreq = request(file, libc::TUNGETIFF, "", 0)?;
+    // SAFETY: this request uses the union as flags only.
+    Ok(unsafe { ifreq.ifr_ifru.ifru_flags }.into())
+}
+
+/// The name that a device has.
+pub(super) fn name(file: &File) -> io::Result<String> {
+    let name = request(file, libc::TUNGETIFF, "", 0)?
+        .ifr_name
+        .map(|byte| byte as u8);
+    let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
+    Ok(String::from_utf8_lossy(name).into_owned())
 }
 
 /// Has the kernel put no frames into this queue. It can still be written to.
@@ -98,8 +109,8 @@ fn set(file: &File, what: libc::Ioctl, value: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a request that takes a `struct ifreq`; returns the flags that the kernel left in it.
-fn request(file: &File, what: libc::Ioctl, name: &str, flags: c_int) -> io::Result<c_int> {
+/// Makes a request that takes a `struct ifreq`; returns what the kernel left in it.
+fn request(file: &File, what: libc::Ioctl, name: &str, flags: c_int) -> io::Result<libc::ifreq> {
     if name.len() >= libc::IFNAMSIZ {
         return Err(Errno::ENAMETOOLONG.into());
     }
@@ -111,6 +122,5 @@ fn request(file: &File, what: libc::Ioctl, name: &str, flags: c_int) -> io::Resu
     ifreq.ifr_ifru.ifru_flags = flags as libc::c_short;
     // SAFETY: the descriptor is open, and the pointer is to a structure that outlives the call.
     Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), what, &raw mut ifreq) })?;
-    // SAFETY: these requests use the union as flags only.
-    Ok(unsafe { ifreq.ifr_ifru.ifru_flags }.into())
+    Ok(ifreq)
 }

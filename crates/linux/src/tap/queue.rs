@@ -27,6 +27,13 @@ impl Queue {
         }
     }
 
+    /// A queue that another process has opened and is reading.
+    pub(super) fn inherited(file: File) -> io::Result<Self> {
+        let flags = OFlag::from_bits_retain(fcntl(&file, FcntlArg::F_GETFL)?);
+        let polled = flags.contains(OFlag::O_NONBLOCK);
+        Ok(Self { file, polled })
+    }
+
     /// Whether the kernel can make a single read non-blocking. A frame that waits is lost.
     pub(super) fn has_nowait(&self) -> bool {
         let error = self.read_now(&mut [0]).err();
@@ -57,7 +64,7 @@ impl Queue {
     /// little room. Returns the length of both.
     ///
     /// # Errors
-    /// If the device is gone.
+    /// If the device is gone, or the thread was [interrupted](crate::interrupt).
     pub fn recv(&self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
             // The caller has usually just found the queue empty, so wait before reading.
@@ -65,7 +72,7 @@ impl Queue {
                 self.wait()?;
             }
             match (&self.file).read(buf) {
-                Err(error) if is_empty(&error) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 done => return done,
             }
         }
@@ -100,10 +107,8 @@ impl Queue {
     /// Waits until a frame or an error can be read.
     fn wait(&self) -> io::Result<()> {
         let mut polled = [PollFd::new(self.as_fd(), PollFlags::POLLIN)];
-        match poll(&mut polled, PollTimeout::NONE) {
-            Ok(_) | Err(Errno::EINTR) => Ok(()),
-            Err(errno) => Err(errno.into()),
-        }
+        poll(&mut polled, PollTimeout::NONE)?;
+        Ok(())
     }
 }
 

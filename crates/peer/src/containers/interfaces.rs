@@ -113,6 +113,19 @@ impl Interfaces {
         }
     }
 
+    /// The ports that are registered and have not been seen yet.
+    pub(crate) fn expected_ports(&self) -> BTreeSet<String> {
+        let expected = self.iter().filter(|interface| interface.expected.is_some());
+        expected.map(|interface| interface.port.clone()).collect()
+    }
+
+    /// Waits for the ports that a predecessor expected.
+    pub(crate) fn expect(&mut self, ports: &BTreeSet<String>, now: Instant) {
+        for interface in self.all.iter_mut().filter(|one| ports.contains(&one.port)) {
+            interface.expected = Some((now, 0));
+        }
+    }
+
     pub(super) fn saved(&self) -> Vec<BindingState> {
         let saved = |interface: &Interface| BindingState {
             container: interface.container.clone(),

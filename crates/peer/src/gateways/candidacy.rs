@@ -48,6 +48,15 @@ pub(super) struct Candidacy {
 }
 
 impl Candidacy {
+    /// Continues where a predecessor was.
+    pub(super) fn resume(is_ready: bool, carries: bool, now: Instant) -> Self {
+        Self {
+            ready_from: is_ready.then_some(now),
+            before: None,
+            carries,
+        }
+    }
+
     /// Reviews all candidates; returns whether this host carries the gateway from now on.
     pub(super) fn review(&mut self, own: Own, rivals: &[Rival], now: Instant) -> bool {
         let wait = if own.has { Duration::ZERO } else { HOLD };

@@ -10,6 +10,7 @@
 //! Rules are installed before the host carries a gateway and stay when it steps down, so no packet bypasses them.
 
 mod candidacy;
+mod handover;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,6 +26,7 @@ use weft_gossip::{CarrierEntry, Entry, Topic};
 use weft_wire::PeerName;
 
 use self::candidacy::{Candidacy, Own, Rival};
+pub(crate) use self::handover::HandedGateway;
 use crate::kernel::Kernel;
 use crate::mesh::Mesh;
 use crate::{Failure, Now};

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use weft_dns::{Domain, NameTable};
-use weft_gossip::{Entry, Gossip, PeerInfo, StartError, Topic};
+use weft_gossip::{Entry, Gossip, HandedGossip, PeerInfo, StartError, Topic};
 use weft_ipam::Pools;
 use weft_router::Router;
 use weft_wire::PeerName;
@@ -163,6 +163,22 @@ impl Mesh {
         self.end_duplicate(now);
         self.router.dismiss_muted(now);
         self.count_targets(now);
+    }
+
+    /// All of the first entries are published, so other peers may drop those of the last run.
+    pub(crate) fn complete_start(&mut self, now: Instant) {
+        self.gossip.complete_start(now);
+    }
+
+    /// What is known of other peers, for a successor.
+    pub(crate) fn hand_over_gossip(&self, now: Instant) -> HandedGossip {
+        self.gossip.hand_over(now)
+    }
+
+    /// Takes over what a predecessor knew of other peers.
+    pub(crate) fn resume_gossip(&mut self, handed: &HandedGossip, now: Instant) {
+        let neighbours = self.router.connected().into_iter().collect();
+        self.gossip.resume(handed, &neighbours, now);
     }
 
     /// Announces that this peer is leaving. Call before closing the connections.

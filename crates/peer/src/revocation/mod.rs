@@ -27,6 +27,7 @@ use tracing::{debug, warn};
 use weft_api::types as api;
 use weft_router::{PasswordId, Psk};
 use weft_wire::PeerName;
+use weft_wire::hex::hex;
 
 pub(crate) use self::rejoin::Rejoining;
 use crate::host_message::{REVOCATION, header, is_understood_by};
@@ -34,7 +35,6 @@ use crate::mesh::Mesh;
 use crate::objects::password::table::{Passwords, key_from_hex};
 use crate::objects::{Objects, password};
 use crate::outbox::Outbox;
-use crate::state::hex;
 use crate::time::horizon;
 use crate::{Failure, Now};
 

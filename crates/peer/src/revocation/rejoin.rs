@@ -31,7 +31,7 @@ use crate::time::horizon;
 #[derive(Debug, Default)]
 pub(crate) struct Rejoining {
     /// The neighbours that have sent a standing; those of release 0.2.0 never do.
-    neighbours: BTreeSet<PeerName>,
+    pub(crate) neighbours: BTreeSet<PeerName>,
     /// Whether this host waits for the network's objects.
     is_waiting: bool,
     /// How many revisions the network has, if a neighbour has said so.

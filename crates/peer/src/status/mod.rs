@@ -45,6 +45,13 @@ impl Peer {
         self.kernel.is_current(part)
     }
 
+    /// Whether a name that is unknown may be known in a moment: this run has just begun, and expects peers.
+    pub fn awaits_names(&self) -> bool {
+        let expects_peers =
+            || !self.upkeep.neighbours.is_empty() || !self.mesh.router.targets().is_empty();
+        self.derived.awaits_names() && expects_peers()
+    }
+
     /// Whether everything is on the disk, or writing has failed.
     pub fn is_saved(&self) -> bool {
         self.outbox.disk.is_settled()

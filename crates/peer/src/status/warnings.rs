@@ -81,13 +81,16 @@ impl Peer {
         if let Some(why) = self.outbox.disk.failure() {
             return Some(format!("the state cannot be written: {why}"));
         }
+        if let Err(failure) = self.cluster.ensure_nodes_known(&self.mesh) {
+            return Some(failure.error);
+        }
         if self.mesh.ipam().iter().any(|pool| !pool.status().leased) {
             return Some("no lease: too few electors acknowledge what this host owns".to_owned());
         }
         self.lost_peers(now)
             .into_iter()
             .next()
-            .filter(|why| why == ALONE)
+            .filter(|why| why == ALONE && !self.cluster.is_only_node())
     }
 
     /// Peers that are to be connected and that no frames reach, with the reason.
@@ -103,10 +106,18 @@ impl Peer {
             let is_reached = peer.is_some_and(|peer| self.mesh.reach(peer) != Reach::Unreachable);
             // A failed inbound connection is the remote operator's concern.
             let is_ours = connection.outbound || connection.state == ConnectionState::Pending;
-            if is_ours && !is_us && !is_reached && !connection.info.is_empty() {
+            // A handshake is no fault, and the route over a new connection follows in a moment.
+            let why = match connection.state {
+                ConnectionState::Established => None,
+                ConnectionState::Pending if connection.peer.is_none() => {
+                    target.and_then(|status| status.last_error.as_ref())
+                }
+                _ => Some(&connection.info).filter(|info| !info.is_empty()),
+            };
+            if let Some(why) = why.filter(|_| is_ours && !is_us && !is_reached) {
                 lost.insert(
                     connection.nickname.as_ref().unwrap_or(&connection.address),
-                    &connection.info,
+                    why,
                 );
             }
         }

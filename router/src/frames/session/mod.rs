@@ -16,7 +16,9 @@ mod transport;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use serde::{Deserialize, Serialize};
 use weft_wire::control::Suite;
+use weft_wire::handover::Bytes;
 use weft_wire::packet::{Counter, HEADER_LEN, Header, OVERHEAD, ReceiverIndex};
 
 use crate::frames::drop_reason::DropReason;
@@ -33,6 +35,15 @@ pub const REKEY_AFTER: u64 = 1 << 26;
 /// sealed by one key. Were each of these packets 64 KiB long, it would be 2⁴⁴ blocks and odds of
 /// 2⁻⁴¹. It leaves 64 chances for a new key, over an hour at a million packets a second.
 pub const REJECT_AFTER: u64 = 1 << 32;
+
+/// One half of a session in a handover.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct HandedSession {
+    suite: Suite,
+    key: Bytes,
+    /// All counters below it are used.
+    next: u64,
+}
 
 /// Seals packets towards one peer.
 #[derive(Debug)]
@@ -77,6 +88,21 @@ impl SendSession {
             .map_err(|_| DropReason::MalformedFrame)
     }
 
+    /// Gives the session away, with the number that its receiver knows it by. From here on it seals nothing, in
+    /// whatever thread; and if it is given away again, neither does that copy.
+    pub fn hand_over(&self) -> (ReceiverIndex, HandedSession) {
+        let next = self.next.swap(REJECT_AFTER, Ordering::Relaxed);
+        (self.receiver, self.key.handed(next))
+    }
+
+    /// Continues a session that was handed over; `None` if its key is none.
+    pub fn resume(receiver: ReceiverIndex, handed: &HandedSession) -> Option<Self> {
+        Some(Self {
+            next: AtomicU64::new(handed.next.min(REJECT_AFTER)),
+            ..Self::new(handed.suite, &handed.key.key()?, receiver)
+        })
+    }
+
     /// Whether the key has sealed so many packets that it is to be replaced.
     pub fn needs_rekey(&self) -> bool {
         self.next.load(Ordering::Relaxed) >= REKEY_AFTER
@@ -97,6 +123,19 @@ impl RecvSession {
             key: transport::Key::new(suite, key),
             window: ReplayWindow::new(),
         }
+    }
+
+    /// The session for a successor, which refuses packets that are late as well as those that were received.
+    pub fn hand_over(&self) -> HandedSession {
+        self.key.handed(self.window.next())
+    }
+
+    /// Continues a session that was handed over; `None` if its key is none.
+    pub fn resume(handed: &HandedSession) -> Option<Self> {
+        Some(Self {
+            window: ReplayWindow::starting_at(handed.next),
+            ..Self::new(handed.suite, &handed.key.key()?)
+        })
     }
 
     /// Opens a packet in place and returns its message. The caller has found this session by the

@@ -34,6 +34,25 @@ impl ReplayWindow {
         }
     }
 
+    /// A window that has seen all counters below `next`.
+    pub(super) fn starting_at(next: u64) -> Self {
+        let mut window = Self::new();
+        if let Some(newest) = next.checked_sub(1) {
+            window.newest = Some(newest);
+            window.ring.fill(u64::MAX);
+            let (word, bit) = place(newest);
+            if let Some(word) = window.ring.get_mut(word) {
+                *word = bit | (bit - 1);
+            }
+        }
+        window
+    }
+
+    /// The counter after the newest.
+    pub(super) fn next(&self) -> u64 {
+        self.newest.map_or(0, |newest| newest + 1)
+    }
+
     /// Whether `counter` may belong to a new packet. Changes nothing.
     ///
     /// # Errors

@@ -19,17 +19,24 @@ use weft_wire::control::Suite;
 use weft_wire::packet::{Counter, HEADER_LEN, Header, TAG_LEN};
 use zeroize::Zeroizing;
 
+use super::HandedSession;
 use crate::frames::aead_key::AeadKey;
 
 /// A key of one direction, shared by threads without a lock. It is boxed, so that moving its session leaves no
 /// copies behind.
-pub(super) enum Key {
+pub(super) struct Key {
+    suite: Suite,
+    bytes: Box<Zeroizing<[u8; 32]>>,
+    cipher: Cipher,
+}
+
+enum Cipher {
     /// AES-256-GCM or ChaCha20-Poly1305.
     Scheduled(AeadKey),
     /// AEGIS-256, which derives nothing from its key beforehand.
-    Aegis(Box<Zeroizing<[u8; 32]>>),
+    Aegis,
     /// AEGIS-256X2.
-    AegisX2(Box<Zeroizing<[u8; 32]>>),
+    AegisX2,
 }
 
 /// The buffer is too short for a packet, or the packet is not authentic.
@@ -37,13 +44,24 @@ pub(super) struct Unsealable;
 
 impl Key {
     pub(super) fn new(suite: Suite, key: &[u8; 32]) -> Self {
-        let algorithm = match suite {
-            Suite::Aes256Gcm => &AES_256_GCM,
-            Suite::ChaCha20Poly1305 => &CHACHA20_POLY1305,
-            Suite::Aegis256 => return Self::Aegis(Box::new(Zeroizing::new(*key))),
-            Suite::Aegis256X2 => return Self::AegisX2(Box::new(Zeroizing::new(*key))),
+        let cipher = match suite {
+            Suite::Aes256Gcm => Cipher::Scheduled(AeadKey::new(&AES_256_GCM, key)),
+            Suite::ChaCha20Poly1305 => Cipher::Scheduled(AeadKey::new(&CHACHA20_POLY1305, key)),
+            Suite::Aegis256 => Cipher::Aegis,
+            Suite::Aegis256X2 => Cipher::AegisX2,
         };
-        Self::Scheduled(AeadKey::new(algorithm, key))
+        let bytes = Box::new(Zeroizing::new(*key));
+        Self {
+            suite,
+            bytes,
+            cipher,
+        }
+    }
+
+    /// The key for a successor, with the first counter that is unused.
+    pub(super) fn handed(&self, next: u64) -> HandedSession {
+        let (suite, key) = (self.suite, self.bytes.as_slice().into());
+        HandedSession { suite, key, next }
     }
 
     /// Writes `header`, seals what stands between it and the last 16 bytes, writes the tag there.
@@ -53,21 +71,20 @@ impl Key {
             .ok_or(Unsealable)?;
         let (message, tag_room) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(Unsealable)?;
         *head = header.emit();
-        *tag_room = match self {
-            Self::Scheduled(key) => {
-                let nonce = Nonce::assume_unique_for_key(nonce(header.counter));
-                let tag = key
-                    .seal_in_place_separate_tag(nonce, Aad::from(&*head), message)
-                    .map_err(|_| Unsealable)?;
-                tag.as_ref().try_into().map_err(|_| Unsealable)?
-            }
-            Self::Aegis(key) => {
-                Aegis256::new(key, &nonce(header.counter)).encrypt_in_place(message, head)
-            }
-            Self::AegisX2(key) => {
-                Aegis256X2::new(key, &nonce(header.counter)).encrypt_in_place(message, head)
-            }
-        };
+        *tag_room =
+            match &self.cipher {
+                Cipher::Scheduled(key) => {
+                    let nonce = Nonce::assume_unique_for_key(nonce(header.counter));
+                    let tag = key
+                        .seal_in_place_separate_tag(nonce, Aad::from(&*head), message)
+                        .map_err(|_| Unsealable)?;
+                    tag.as_ref().try_into().map_err(|_| Unsealable)?
+                }
+                Cipher::Aegis => Aegis256::new(&self.bytes, &nonce(header.counter))
+                    .encrypt_in_place(message, head),
+                Cipher::AegisX2 => Aegis256X2::new(&self.bytes, &nonce(header.counter))
+                    .encrypt_in_place(message, head),
+            };
         Ok(())
     }
 
@@ -78,24 +95,24 @@ impl Key {
         sealed: &'a mut [u8],
     ) -> Result<&'a [u8], Unsealable> {
         let head = header.emit();
-        match self {
-            Self::Scheduled(key) => {
+        match &self.cipher {
+            Cipher::Scheduled(key) => {
                 let nonce = Nonce::assume_unique_for_key(nonce(header.counter));
                 key.open_in_place(nonce, Aad::from(&head), sealed)
                     .map(|message| &*message)
                     .map_err(|_| Unsealable)
             }
-            Self::Aegis(key) => {
+            Cipher::Aegis => {
                 let (message, tag) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(Unsealable)?;
-                let cipher = Aegis256::<TAG_LEN>::new(key, &nonce(header.counter));
+                let cipher = Aegis256::<TAG_LEN>::new(&self.bytes, &nonce(header.counter));
                 cipher
                     .decrypt_in_place(message, tag, &head)
                     .map(|()| &*message)
                     .map_err(|_| Unsealable)
             }
-            Self::AegisX2(key) => {
+            Cipher::AegisX2 => {
                 let (message, tag) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(Unsealable)?;
-                let cipher = Aegis256X2::<TAG_LEN>::new(key, &nonce(header.counter));
+                let cipher = Aegis256X2::<TAG_LEN>::new(&self.bytes, &nonce(header.counter));
                 cipher
                     .decrypt_in_place(message, tag, &head)
                     .map(|()| &*message)

@@ -78,7 +78,7 @@ fn the_router_understands_all_it_is_told() {
     }
     let matches = command.clone().try_get_matches_from(&words).unwrap();
     let args = LaunchArgs::from_arg_matches(&matches).unwrap();
-    assert!(args.foreground && args.kubernetes.kubernetes);
+    assert!(args.foreground && args.takeover && args.kubernetes.kubernetes);
     let page = args.host.status_addr.0.unwrap().0.to_string();
     for probe in ["livenessProbe", "readinessProbe"] {
         let asked = &router[probe]["httpGet"];

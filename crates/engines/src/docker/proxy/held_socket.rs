@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::net::UnixListener;
+use weft_linux::files::remove_if_present;
 
 use super::own_socket;
 use crate::cannot;
@@ -29,13 +30,22 @@ pub enum Loss {
 }
 
 impl HeldSocket {
-    /// Listens at a path where nothing is, or a socket of ours that nobody needs any more.
+    /// Listens at a path where nothing is, or in the place of a socket of ours.
     ///
     /// # Errors
     /// Something is there that is not ours, or no socket can be made there.
     pub fn bind(path: &Path) -> anyhow::Result<(Self, UnixListener)> {
-        own_socket::remove(path)?;
-        let listen = || Ok((UnixListener::bind(path)?, number(path)?));
+        if fs::symlink_metadata(path).is_ok() && !own_socket::is_own(path) {
+            return Err(own_socket::foreign(path));
+        }
+        // By way of another name, so that callers always find a socket.
+        let fresh = path.with_file_name(format!(".{}", std::process::id()));
+        let listen = || {
+            remove_if_present(&fresh)?;
+            let listener = UnixListener::bind(&fresh)?;
+            fs::rename(&fresh, path)?;
+            Ok((listener, number(path)?))
+        };
         let (listener, file) = listen().map_err(cannot("listen on", path))?;
         let path = path.to_owned();
         let held = Self { path, file };

@@ -1,7 +1,8 @@
 //! Where the proxy is: its socket, and the lock that only one at a time holds.
 //!
 //! The lock file contains its holder's PID, so that stopping weft can end a proxy that another router started. It is
-//! next to the socket and outlives the proxy, because a lock whose file is deleted can be held twice.
+//! next to the socket and outlives the proxy, because a lock whose file is deleted can be held twice. Only a proxy
+//! that replaces another does that.
 //!
 //! Invariant: dockerd's socket is never taken for ours, wherever the router's socket is.
 
@@ -34,8 +35,13 @@ pub struct Place {
 
 impl Place {
     /// Takes the lock and listens on the socket. The socket gets the group and mode of Docker's, so the same users have
-    /// access; until Docker's exists, only root does.
-    pub fn take(socket: &Path, docker: &Path) -> anyhow::Result<(Self, UnixListener)> {
+    /// access; until Docker's exists, only root does. If this proxy `replaces` one that is running, that one notices,
+    /// and ends after its last call.
+    pub fn take(
+        socket: &Path,
+        docker: &Path,
+        replaces: bool,
+    ) -> anyhow::Result<(Self, UnixListener)> {
         ensure!(
             !leads_to(docker, socket),
             "{} is Docker's own socket, where weft's proxy was to listen: give --docker-socket (WEFT_DOCKER_HOST for `weft proxy`) the socket of dockerd, or --socket another folder",
@@ -50,6 +56,9 @@ impl Place {
             "{} is there, and is not the lock of a proxy of weft's: give --socket another folder",
             path.display()
         );
+        if replaces && is_taken(socket) {
+            fs::remove_file(&path).map_err(cannot("delete", &path))?;
+        }
         let open = File::options()
             .create(true)
             .truncate(false)
@@ -128,15 +137,8 @@ pub fn clear(socket: &Path) {
     }
 }
 
-/// Ends the proxy on this socket if it runs another program than we do, as after an upgrade, or if a router started it
-/// with other arguments than these.
-pub fn end_other(socket: &Path, arguments: &[OsString]) {
-    if is_other(socket, arguments) {
-        end(socket);
-    }
-}
-
-/// Whether [`end_other`] would end a proxy on this socket.
+/// Whether the proxy on this socket runs another program than we do, as after an upgrade, or a router started it with
+/// other arguments than these.
 pub fn is_other(socket: &Path, arguments: &[OsString]) -> bool {
     is_other_program(socket) || has_other_arguments(socket, arguments)
 }
@@ -206,13 +208,13 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let (docker, socket) = (dir.path().join("d.sock"), dir.path().join("docker.sock"));
         assert!(!is_taken(&socket));
-        let first = Place::take(&socket, &docker).unwrap();
+        let first = Place::take(&socket, &docker, false).unwrap();
         assert!(is_taken(&socket));
-        let error = Place::take(&socket, &docker).unwrap_err();
+        let error = Place::take(&socket, &docker, false).unwrap_err();
         assert!(error.to_string().ends_with("already"), "{error}");
         drop(first);
         assert!(!is_taken(&socket) && !socket.exists());
-        drop(Place::take(&socket, &docker).unwrap());
+        drop(Place::take(&socket, &docker, false).unwrap());
     }
 
     #[tokio::test]
@@ -221,11 +223,11 @@ mod tests {
         let (docker, socket) = (dir.path().join("d.sock"), dir.path().join("docker.sock"));
         let _daemon = UnixListener::bind(&docker).unwrap();
         fs::set_permissions(&docker, fs::Permissions::from_mode(0o660)).unwrap();
-        let _place = Place::take(&socket, &docker).unwrap();
+        let _place = Place::take(&socket, &docker, false).unwrap();
         assert_eq!(fs::metadata(&socket).unwrap().mode() & 0o777, 0o660);
         drop(_place);
         fs::remove_file(&docker).unwrap();
-        let _place = Place::take(&socket, &docker).unwrap();
+        let _place = Place::take(&socket, &docker, false).unwrap();
         assert_eq!(fs::metadata(&socket).unwrap().mode() & 0o777, 0o600);
     }
 

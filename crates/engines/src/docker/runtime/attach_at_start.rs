@@ -1,7 +1,6 @@
 //! A container joins the network as its bundle and Docker's records say, before its first process runs.
 
 use std::fs;
-use std::future::Future;
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -9,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use weft_api::types::Network;
 use weft_api::{CallError, Client, ContainerId};
 use weft_linux::netns::NetNs;
@@ -43,19 +42,15 @@ pub(super) struct State {
     pub(super) bundle: PathBuf,
 }
 
-/// Attaches a container as its bundle and Docker's records say. `absence` is how long to wait for a router.
-pub(super) async fn attach_container(
-    client: &Client,
-    state: &State,
-    absence: Duration,
-) -> anyhow::Result<()> {
+/// Attaches a container as its bundle and Docker's records say.
+pub(super) async fn attach_container(client: &Client, state: &State) -> anyhow::Result<()> {
     let bundle = Bundle::open(&state.bundle)?;
     let record = Record::of(Some(&bundle), &state.id);
     let ns = NetNs::of_pid(state.pid.unwrap_or_default())
         .map_err(|error| anyhow!("cannot open the container's network namespace: {error}"))?;
     let addresses = addresses(bundle.weft_cidr())?;
     let wanted = network(bundle.weft_network())?;
-    let network = wait_for_router(absence, || client.network()).await?;
+    let network = client.network().await?;
     if on_plugin_network(client, record.as_ref(), &ns).await? {
         return Ok(());
     }
@@ -165,25 +160,6 @@ fn named(hostname: &str, id: &str) -> DockerNames {
     }
 }
 
-/// Waits for a router that is being started anew, so that the container's first process finds its network.
-pub(super) async fn wait_for_router<T, F>(
-    absence: Duration,
-    mut call: impl FnMut() -> F,
-) -> Result<T, CallError>
-where
-    F: Future<Output = Result<T, CallError>>,
-{
-    let deadline = Instant::now() + absence;
-    loop {
-        match call().await {
-            Err(CallError::NotRunning { .. }) if Instant::now() < deadline => {
-                tokio::time::sleep(POLL).await;
-            }
-            done => return done,
-        }
-    }
-}
-
 /// Makes names resolve in a container whose resolvers nobody chose. Best effort: without it, it can
 /// still reach others by address. On networks of its user's Docker's own resolver answers.
 fn point_at_resolver(bundle: &Bundle, record: &Record, network: &Network) {
@@ -221,7 +197,6 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Docker may take to say what a network is, where much depends on it and elsewhere.
 const FIRST_ANSWER: Duration = Duration::from_secs(10);
 const ANSWER: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_millis(50);
 /// The file in the bundle with the addresses a container has.
 const ADDRESSES: &str = "weft-addresses";
 

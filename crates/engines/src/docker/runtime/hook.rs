@@ -11,7 +11,6 @@ use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use weft_api::restart::SuspendNames;
@@ -70,12 +69,13 @@ fn state() -> anyhow::Result<State> {
 }
 
 async fn attach(client: &Client, state: State) -> anyhow::Result<()> {
-    let timeout = if late::is_router_near(client.socket()) {
-        ABSENCE
+    // A router that is being started anew is waited for, so that the container's first process finds its network.
+    let client = &if late::is_router_near(client.socket()) {
+        client.patient()
     } else {
-        Duration::ZERO
+        client.clone()
     };
-    match attach_container(client, &state, timeout).await {
+    match attach_container(client, &state).await {
         Err(absent) if is_absence(&absent) => {
             late::leave(client.socket(), &state).map_err(|error| {
                 let text = format!("{absent}, and the container cannot wait for it: {error}");
@@ -108,8 +108,6 @@ async fn free(client: &Client, state: State) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How long to wait for a router: a restart takes a second or two.
-const ABSENCE: Duration = Duration::from_secs(5);
 /// The word for what the router has done about containers that started without it.
 const LATE: &str = "late";
 /// Maximum size of a state in bytes, ample even with annotations.
@@ -120,10 +118,9 @@ mod tests {
     use std::fs;
 
     use serde_json::json;
-    use weft_api::CallError;
     use weft_api::types::AddName;
 
-    use super::super::attach_at_start::{before_start, wait_for_router};
+    use super::super::attach_at_start::before_start;
     use super::super::files::{HOSTS, RESOLV_CONF};
     use super::*;
     use crate::testing::{FakeRouter, Sleeper, cidr, container, on_a_host, on_interface};
@@ -299,14 +296,5 @@ mod tests {
             late::forget_all(away.socket());
             assert!(!late::is_any_left(away.socket()));
         });
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_router_that_is_away_is_waited_for_a_while() {
-        let absent = Client::new("/nonexistent/weft.sock");
-        let error = wait_for_router(ABSENCE, || absent.network())
-            .await
-            .unwrap_err();
-        assert!(matches!(error, CallError::NotRunning { .. }), "{error}");
     }
 }

@@ -97,7 +97,7 @@ pub(super) async fn attach_all(client: &Client) {
         let notes = futures_util::stream::iter(notes(router));
         let tried = notes.map(|note| async {
             let done = if note.holds() {
-                attach_container(client, &note.state, Duration::ZERO).await
+                attach_container(client, &note.state).await
             } else {
                 Ok(())
             };

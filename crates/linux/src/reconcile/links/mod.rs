@@ -67,17 +67,26 @@ impl Switch {
         }
     }
 
-    /// Creates the links, or adopts existing ones.
+    /// Creates the links, or adopts existing ones. A predecessor may be forwarding with the TAP that is `inherited`.
     pub(super) async fn bring_up(
         &self,
         netlink: &Netlink,
         queues: NonZeroUsize,
-    ) -> Result<Tap, StartError> {
+        inherited: Option<Arc<Tap>>,
+    ) -> Result<Arc<Tap>, StartError> {
         ownership::refuse_foreign(netlink, &self.bridge, &self.tap).await?;
         bridge::ensure_bridge(netlink, &self.bridge).await?;
         netlink.set_note(&self.bridge.name, &self.note).await?;
         let is_busy = |error: &_| matches!(error, TapError::Busy(_));
-        let tap = retry_while_busy(is_busy, || Tap::with_queues(&self.tap, queues)).await?;
+        let tap = match inherited {
+            Some(tap) if tap.name() == self.tap && tap.queues().len() == queues.get() => tap,
+            unfit => {
+                if let Some(tap) = unfit {
+                    netlink.del_link(tap.name()).await?;
+                }
+                Arc::new(retry_while_busy(is_busy, || Tap::with_queues(&self.tap, queues)).await?)
+            }
+        };
         netlink.set_note(&self.tap, &self.note).await?;
         bridge::enslave_tap(netlink, &self.tap, &self.bridge.name).await?;
         Ok(tap)
@@ -99,7 +108,7 @@ pub(super) struct Links {
     switches: Switches,
     /// The same, for the parts that work on the bridges.
     published: watch::Sender<Versioned<Switches>>,
-    /// Invariant: has a TAP for each network beside the default one, and no other.
+    /// Invariant: after the first run, it has a TAP for each network beside the default one, and no other.
     taps: watch::Sender<Taps>,
     /// The networks whose links cannot be made, with the reason and the time of the next attempt.
     failed: BTreeMap<NetworkKey, (String, Instant)>,
@@ -166,6 +175,8 @@ impl Links {
                 .send(Report::Network(key.clone(), joined))
                 .await;
         }
+        self.taps
+            .send_modify(|taps| taps.retain(|key, _| self.switches.contains_key(key)));
     }
 
     /// Brings a network up. After an error, what was made is removed again.
@@ -179,10 +190,14 @@ impl Links {
             _ => self.free_names(key, candidates).await?,
         };
         let switch = Switch::new(&self.config, key, names);
-        match switch.bring_up(&self.netlink, NonZeroUsize::MIN).await {
+        let inherited = self.taps.borrow().get(key).cloned();
+        match switch
+            .bring_up(&self.netlink, NonZeroUsize::MIN, inherited)
+            .await
+        {
             Ok(tap) => {
                 self.taps
-                    .send_modify(|taps| drop(taps.insert(key.clone(), Arc::new(tap))));
+                    .send_modify(|taps| drop(taps.insert(key.clone(), tap)));
                 self.switches.insert(key.clone(), switch);
                 Ok(names.clone())
             }

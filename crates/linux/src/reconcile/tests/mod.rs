@@ -29,7 +29,7 @@ const AT_ROUTER: Placement = Placement::Router {
 /// A driver, with the peer's side played by the test.
 struct Host {
     kernel: Kernel,
-    tap: Option<Tap>,
+    tap: Option<std::sync::Arc<Tap>>,
     desired: Desired,
     config: KernelConfig,
     reports: Arc<Mutex<Vec<Report>>>,
@@ -53,7 +53,9 @@ impl Host {
             port_prefix: "weftpl",
             bridge_links: folder.path().join("joined"),
         };
-        let mut started = Kernel::start(config.clone()).await.unwrap();
+        let mut started = Kernel::start(config.clone(), Default::default())
+            .await
+            .unwrap();
         let reports = Arc::<Mutex<Vec<_>>>::default();
         let seen = reports.clone();
         tokio::spawn(async move {

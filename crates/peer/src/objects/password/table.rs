@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_router::Psk;
 use weft_wire::PeerName;
+use weft_wire::hex::hex;
 
-use crate::state::{Displaced, PasswordHistory, PasswordState, hex, unhex_key};
+use crate::state::{Displaced, PasswordHistory, PasswordState, unhex_key};
 
 /// The most passwords remembered, removed ones included. There are rarely more than two.
 pub(crate) const MAX_PASSWORDS: usize = 32;

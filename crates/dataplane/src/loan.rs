@@ -20,12 +20,12 @@ enum State {
 
 /// Where one receive thread borrows a queue, from whichever capture thread comes first.
 #[derive(Default)]
-pub(super) struct Handover {
+pub(super) struct Loan {
     state: Mutex<State>,
     returned: Condvar,
 }
 
-impl Handover {
+impl Loan {
     /// For a capture thread: if a queue is requested, lends this one, blocks until it is returned, and returns `true`.
     pub(super) fn lend(&self, queue: usize) -> bool {
         let mut state = self.state();
@@ -69,26 +69,26 @@ mod tests {
 
     #[test]
     fn nothing_is_lent_without_a_request() {
-        let handover = Handover::default();
-        assert!(!handover.lend(0));
-        assert_eq!(handover.request(), None);
-        handover.release();
-        assert!(!handover.lend(0));
+        let loan = Loan::default();
+        assert!(!loan.lend(0));
+        assert_eq!(loan.request(), None);
+        loan.release();
+        assert!(!loan.lend(0));
     }
 
     #[test]
     fn the_first_lender_waits_until_its_queue_is_returned() {
-        let handover = Handover::default();
-        assert_eq!(handover.request(), None);
+        let loan = Loan::default();
+        assert_eq!(loan.request(), None);
         thread::scope(|scope| {
-            let lender = scope.spawn(|| handover.lend(2));
-            while handover.request().is_none() {
+            let lender = scope.spawn(|| loan.lend(2));
+            while loan.request().is_none() {
                 thread::yield_now();
             }
-            assert!(!handover.lend(1));
-            assert_eq!(handover.request(), Some(2));
+            assert!(!loan.lend(1));
+            assert_eq!(loan.request(), Some(2));
             assert!(!lender.is_finished());
-            handover.release();
+            loan.release();
             assert!(lender.join().unwrap());
         });
     }

@@ -1,0 +1,74 @@
+//! Calls the plugin `portmap` in version 1.0.0 of the specification, whichever the engine speaks.
+//!
+//! An engine asks a network for its `STATUS`, and so learns that the node has no router, only in version 1.1.0. It then
+//! calls all the network's plugins in that version, and a `portmap` before release 1.5 refuses. Results are the same in both.
+
+use std::env;
+use std::io::{self, Read, Write};
+use std::process::{Command, ExitCode, Stdio};
+
+use serde_json::Value;
+
+use super::failure::Failure;
+use super::{MAX_CONFIG, version_of};
+
+/// What the program is called as this plugin.
+pub const NAME: &str = "weft-portmap";
+
+/// Runs the command given by the environment and standard input, and prints the result.
+pub fn run() -> ExitCode {
+    let mut text = String::new();
+    let read = io::stdin().take(MAX_CONFIG).read_to_string(&mut text);
+    let version = version_of(&text);
+    let (printed, has_succeeded) = match read.and_then(|_| call(&text)) {
+        Ok((answer, has_succeeded)) => (in_version(&answer, &version), has_succeeded),
+        Err(error) => (Failure::io(&error).json(&version), false),
+    };
+    // A write fails only if the caller has stopped waiting.
+    let _ = io::stdout().write_all(printed.as_bytes());
+    if has_succeeded {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
+}
+
+/// What `portmap` prints, and whether it succeeds.
+fn call(config: &str) -> io::Result<(String, bool)> {
+    if env::var("CNI_COMMAND").is_ok_and(|command| ["STATUS", "GC"].contains(&command.as_str())) {
+        return Ok((String::new(), true));
+    }
+    let dirs = env::var_os("CNI_PATH").unwrap_or_default();
+    let dirs = env::split_paths(&dirs).chain([super::setup::DEBIAN_BIN_DIR.into()]);
+    let program = dirs
+        .map(|dir| dir.join("portmap"))
+        .find(|path| path.exists());
+    let program =
+        program.ok_or_else(|| io::Error::other("there is no plugin `portmap` in CNI_PATH"))?;
+    let mut child = Command::new(program)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    if let Some(mut input) = child.stdin.take() {
+        // If it does not read, its answer says why.
+        let _ = input.write_all(in_version(config, "1.0.0").as_bytes());
+    }
+    let done = child.wait_with_output()?;
+    Ok((
+        String::from_utf8_lossy(&done.stdout).into_owned(),
+        done.status.success(),
+    ))
+}
+
+/// A configuration or a result that says it is of another version.
+fn in_version(text: &str, version: &str) -> String {
+    let Ok(mut json) = serde_json::from_str::<Value>(text) else {
+        return text.to_owned();
+    };
+    for place in ["/cniVersion", "/prevResult/cniVersion"] {
+        if let Some(said) = json.pointer_mut(place) {
+            *said = version.into();
+        }
+    }
+    json.to_string()
+}

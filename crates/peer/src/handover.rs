@@ -1,0 +1,97 @@
+//! What a peer passes on to its successor on the same host, beside the saved state, so that nobody notices the change.
+//!
+//! ```text
+//!   predecessor                                    successor
+//!   is at rest, and handles nothing more
+//!   Peer::handover ────────── Handover ──────────▶ Peer::new: knows all that the predecessor knew; its effects wait
+//!   goes on as before  ◀── it has failed, or ───── is ready
+//!   ends                                           carries out its effects
+//! ```
+//!
+//! To its neighbours the successor is the same router, on the same connections. Only its entries in gossip are a new run,
+//! which replaces the last one when it has arrived in full.
+//!
+//! Invariant: the predecessor goes on only if none of the successor's effects was carried out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use weft_gossip::HandedGossip;
+use weft_ipam::HandedLease;
+use weft_router::{ConnId, HandedRouter};
+use weft_wire::PeerName;
+
+use crate::gateways::HandedGateway;
+use crate::{Now, Peer, StartError};
+
+/// All of a peer that is neither saved nor derived. It holds keys; see [`weft_wire::handover`] for its format.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Handover {
+    pub(crate) name: PeerName,
+    pub(crate) uid: u64,
+    pub(crate) started: u64,
+    pub(crate) generation: u64,
+    pub(crate) router: HandedRouter,
+    pub(crate) gossip: HandedGossip,
+    pub(crate) leases: Vec<HandedLease>,
+    pub(crate) gateways: BTreeMap<String, HandedGateway>,
+    /// The ports of containers that are being attached.
+    pub(crate) expected_ports: BTreeSet<String>,
+    /// The neighbours that have sent their standing.
+    pub(crate) standings: BTreeSet<PeerName>,
+    /// Whether its own start is over.
+    pub(crate) is_up_to_date: bool,
+}
+
+impl Handover {
+    /// Checks that the successor is the same peer.
+    ///
+    /// # Errors
+    /// [`StartError::OtherPeer`].
+    pub fn ensure_of(&self, name: PeerName) -> Result<(), StartError> {
+        if name == self.name {
+            Ok(())
+        } else {
+            Err(StartError::OtherPeer(self.name))
+        }
+    }
+
+    /// The connections whose TCP streams go to the successor too.
+    pub fn streams(&self) -> impl Iterator<Item = ConnId> {
+        self.router.streams()
+    }
+}
+
+impl Peer {
+    /// Whether it can hand over: all that it knows has been handled, and is on the disk.
+    pub fn is_at_rest(&self) -> bool {
+        self.effects.is_empty() && !self.mesh.has_events() && self.is_saved()
+    }
+
+    /// Passes on the changes that gossip is gathering, which a successor would not.
+    pub fn flush_gossip(&mut self, now: Now) {
+        self.mesh.flush_gossip(now.instant);
+    }
+
+    /// What a successor needs, once this peer [is at rest](Self::is_at_rest).
+    ///
+    /// # Errors
+    /// The successor would not find the state on the disk.
+    pub fn handover(&self, now: Now) -> Result<Handover, crate::Failure> {
+        self.outbox.disk.ensure_writable()?;
+        let (mesh, at) = (&self.mesh, now.instant);
+        Ok(Handover {
+            name: mesh.name(),
+            uid: mesh.info().uid.0,
+            started: mesh.info().started,
+            generation: mesh.generation(),
+            router: mesh.router.hand_over(at),
+            gossip: mesh.hand_over_gossip(at),
+            leases: mesh.ipam.leases(),
+            gateways: self.gateways.hand_over(at),
+            expected_ports: self.containers.interfaces.expected_ports(),
+            standings: self.rejoining.neighbours.clone(),
+            is_up_to_date: self.derived.is_up_to_date(),
+        })
+    }
+}

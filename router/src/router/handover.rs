@@ -1,0 +1,241 @@
+//! Passes the connections on to a successor on this host, so that neighbours notice nothing.
+//!
+//! A connection goes on if the successor would have made it on the same terms. Otherwise the successor closes it, and
+//! it is made anew. Connections that are not up yet end with the predecessor.
+//!
+//! Invariant: the successor continues with the predecessor's nonces, so only one of the two may send afterwards.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+use weft_wire::PeerName;
+use weft_wire::control::Control;
+use weft_wire::handover::{Bytes, Moment};
+
+use super::Router;
+use crate::control::{Channel, HandedChannel, Side};
+use crate::fast_datapath::{FastDatapath, HandedDatapath};
+use crate::key_rotation::Keys;
+use crate::neighbours::link::{Link, Origin, Stage, Up};
+use crate::neighbours::relayed::Relay;
+use crate::probes::liveness::{HandedLiveness, Liveness};
+use crate::probes::path_mtu::PathMtu;
+use crate::{ConnId, Event, Target};
+
+/// A [`Router`] in a handover. It holds keys.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct HandedRouter {
+    membership: Membership,
+    terms: Terms,
+    epoch: Moment,
+    last_conn: u64,
+    /// The peer that each target is known to lead to.
+    targets: Vec<(Target, PeerName)>,
+    connections: Vec<Connection>,
+}
+
+/// Which network a router is in.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Membership {
+    cluster: String,
+    /// The ids of the passwords that it accepts.
+    passwords: BTreeSet<String>,
+}
+
+/// What all neighbours were told when they connected, and rely on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Terms {
+    port: u16,
+    mtu: u16,
+    pools: Vec<String>,
+    /// The handshake's list of ciphers and capabilities.
+    capabilities: BTreeSet<u8>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Connection {
+    conn: ConnId,
+    remote: SocketAddr,
+    origin: Origin,
+    relay: Option<Relay>,
+    channel: HandedChannel,
+    /// The neighbour's static key, and its `Hello` as on the wire.
+    key: Bytes,
+    hello: Bytes,
+    joins: bool,
+    is_trusted: bool,
+    keys: Keys<Moment>,
+    liveness: HandedLiveness,
+    limit: u16,
+    synced: bool,
+    we_ready: bool,
+    they_ready: bool,
+    is_public: bool,
+    datapath: Option<HandedDatapath>,
+}
+
+impl HandedRouter {
+    /// The connections that need a TCP stream.
+    pub fn streams(&self) -> impl Iterator<Item = ConnId> {
+        let direct = self.connections.iter().filter(|one| one.relay.is_none());
+        direct.map(|one| one.conn)
+    }
+}
+
+impl Router {
+    /// What a successor needs. Call it when all events have been carried out.
+    pub fn hand_over(&self, now: Instant) -> HandedRouter {
+        // A muted neighbour has to prove anew that it knows the password.
+        let peers = self
+            .conns
+            .peers
+            .iter()
+            .filter(|(peer, _)| !self.is_muted(**peer));
+        let targets = self.targets().into_iter();
+        HandedRouter {
+            terms: self.terms(),
+            membership: self.membership(),
+            epoch: Moment::of(self.epoch, now),
+            last_conn: self.conns.last,
+            targets: targets
+                .filter_map(|status| Some((status.target, status.peer?)))
+                .collect(),
+            connections: peers
+                .filter_map(|(_, conn)| self.hand_over_connection(*conn, now))
+                .collect(),
+        }
+    }
+
+    /// Takes over from a predecessor, before anything else is done. Each connection is reported as
+    /// [`Event::Connected`], or ends with [`Event::Close`]; the caller has the keys of its frames from the predecessor.
+    ///
+    /// Returns whether both are in the same network. If not, nothing that the predecessor has learned may be used.
+    pub fn resume(&mut self, handed: HandedRouter, now: Instant) -> bool {
+        (self.epoch, self.conns.last) = (handed.epoch.at(now), handed.last_conn);
+        for (target, peer) in handed.targets {
+            self.targets.add(std::slice::from_ref(&target), now);
+            self.targets.leads_to(&target, peer);
+        }
+        let is_same_network = handed.membership == self.membership();
+        let may_go_on = is_same_network && handed.terms == self.terms();
+        for connection in handed.connections {
+            let conn = connection.conn;
+            let is_same =
+                may_go_on && connection.is_trusted == self.config.trusts(connection.remote.ip());
+            if !is_same || self.resume_connection(connection, now).is_none() {
+                self.events
+                    .extend([Event::Uninstall { conn }, Event::Close { conn }]);
+            }
+        }
+        self.links_changed = true;
+        self.peers_changed(now);
+        self.finish(now);
+        is_same_network
+    }
+
+    /// Follows [`Self::resume`] once the router has been told of all peers: frames cannot wait for their routes.
+    pub fn finish_resuming(&mut self, now: Instant) {
+        if self.mesh.compute() {
+            self.events.push_back(Event::RoutesChanged);
+        }
+        for peer in self
+            .conns
+            .peers
+            .values()
+            .filter_map(|conn| self.conns.relays.peer(*conn))
+        {
+            self.discovery.relayed(peer, &mut self.rng, now);
+        }
+    }
+
+    fn membership(&self) -> Membership {
+        Membership {
+            cluster: self.config.cluster.clone(),
+            passwords: self
+                .credentials
+                .psks
+                .iter()
+                .map(|psk| psk.id().to_string())
+                .collect(),
+        }
+    }
+
+    fn terms(&self) -> Terms {
+        Terms {
+            port: self.config.port,
+            mtu: self.config.mtu,
+            pools: self.config.pools.clone(),
+            capabilities: self.credentials.ciphers.iter().copied().collect(),
+        }
+    }
+
+    fn hand_over_connection(&self, conn: ConnId, now: Instant) -> Option<Connection> {
+        let link = self.conns.links.get(&conn)?;
+        let (up, hello) = (link.up().filter(|up| up.announced)?, link.hello.clone()?);
+        Some(Connection {
+            conn,
+            remote: link.remote,
+            origin: link.origin.clone(),
+            relay: self.conns.relays.name(conn),
+            channel: link.channel.hand_over()?,
+            key: link.key?.into(),
+            joins: link.joins,
+            is_trusted: self.config.trusts(link.remote.ip()),
+            keys: up.keys.by_clock(|at| Moment::of(at, now)),
+            liveness: up.liveness.hand_over(now),
+            limit: up.path.limit(),
+            synced: up.synced,
+            we_ready: up.we_ready,
+            they_ready: up.they_ready,
+            is_public: up.is_public,
+            datapath: self
+                .datapaths
+                .get(&hello.name)
+                .and_then(FastDatapath::hand_over),
+            hello: Control::Hello(hello).emit().into(),
+        })
+    }
+
+    fn resume_connection(&mut self, handed: Connection, now: Instant) -> Option<()> {
+        let Ok(Control::Hello(hello)) = Control::parse(&handed.hello.0) else {
+            return None;
+        };
+        let (conn, peer) = (handed.conn, hello.name);
+        let side = match handed.origin {
+            Origin::Target(_) | Origin::Discovered(_) => Side::Initiator,
+            Origin::Inbound | Origin::Relayed { .. } => Side::Responder,
+        };
+        let keys = handed.keys.by_clock(|moment| moment.at(now));
+        let liveness = Liveness::resume(self.epoch, &handed.liveness, now);
+        let path = PathMtu::resume(self.config.mtu, handed.limit, now);
+        let up = Up {
+            // The neighbour's patience began with the predecessor's last one.
+            keepalive_at: now,
+            synced: handed.synced,
+            we_ready: handed.we_ready,
+            they_ready: handed.they_ready,
+            is_public: handed.is_public,
+            ..Up::new(keys, liveness, path, now)
+        };
+        let channel = Channel::resume(side, handed.channel)?;
+        let mut link = Link::new(side, handed.remote, handed.origin, channel, now);
+        (link.key, link.hello) = (Some(handed.key.key()?), Some(hello.clone()));
+        (link.joins, link.greeted, link.stage) = (handed.joins, true, Stage::Up(Box::new(up)));
+        self.conns.links.insert(conn, link);
+        self.conns.peers.insert(peer, conn);
+        if let Some(relay) = handed.relay {
+            self.conns.relays.add(conn, relay);
+            // The piece that opens it was sent long ago.
+            self.conns.relays.next_piece(conn);
+        }
+        if let Some(datapath) = handed.datapath {
+            self.datapaths
+                .insert(peer, FastDatapath::resume(peer, conn, datapath, now));
+        }
+        self.targets.peer_connected(peer, conn);
+        self.announce(conn, hello, now);
+        Some(())
+    }
+}

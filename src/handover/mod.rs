@@ -1,0 +1,94 @@
+//! The handover: a new router takes over from the running one, which then ends.
+//!
+//! ```text
+//!   predecessor                                        successor
+//!                ◀───────── POST /handover ─────────── has checked its arguments, and listens on an abstract socket
+//!   finishes the calls under way, then stands still;
+//!   its data plane and resolver go on
+//!                ─── Offer: the peer, descriptors ───▶ does all else that can fail, and sends nothing
+//!                ◀──────────────  Ready ─────────────
+//!   halts its driver and data plane
+//!                ─── Sessions: keys and counters ────▶ forwards, and answers calls and queries
+//!                ◀──────────────  Done ──────────────
+//!   answers the queries that it has read, and ends
+//! ```
+//!
+//! Frames wait in the kernel's queues for the time of one message, and calls in the listeners' backlogs for that of three.
+//! `systemctl restart` has no moment in which both run: there the predecessor writes its two messages ahead into a socket
+//! that systemd keeps.
+//!
+//! Invariant: no nonce is used twice. The successor sends nothing before it has the sessions, and the predecessor
+//! nothing after `Ready`. Whoever is left alone between the two starts over, with new keys.
+
+mod channel;
+pub(crate) mod gate;
+mod predecessor;
+mod sockets;
+pub(crate) mod standby;
+mod successor;
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use weft_peer::Handover;
+use weft_router::ConnId;
+use weft_router::frames::session::HandedSession;
+use weft_wire::PeerName;
+use weft_wire::packet::ReceiverIndex;
+
+pub(crate) use self::predecessor::{Predecessor, PredecessorGone};
+pub(crate) use self::sockets::{Kept, Sockets};
+pub(crate) use self::successor::Successor;
+
+/// The name under which systemd keeps a handover.
+const STORED: &str = "handover";
+
+/// What the two say to each other. [`weft_wire::handover`] has the rules of the format.
+#[derive(Debug, Serialize, Deserialize)]
+enum Message {
+    /// Its descriptors follow.
+    Offer(Box<Offer>),
+    /// The predecessor goes on, and why.
+    Refusal(String),
+    Ready,
+    Sessions(Sessions),
+    Done,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Offer {
+    /// The host's uptime when it was made.
+    uptime: Duration,
+    peer: Handover,
+    /// The name of each descriptor.
+    descriptors: Vec<String>,
+}
+
+/// The state of the data plane.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Sessions {
+    pub(crate) next_flood: u32,
+    pub(crate) next_split: u32,
+    pub(crate) sending: Vec<Sending>,
+    pub(crate) receiving: Vec<Session>,
+}
+
+/// One direction of a connection's frames.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Session {
+    pub(crate) conn: ConnId,
+    pub(crate) peer: PeerName,
+    pub(crate) receiver: ReceiverIndex,
+    pub(crate) state: HandedSession,
+}
+
+/// A session that seals, and its path.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Sending {
+    pub(crate) session: Session,
+    pub(crate) remote: SocketAddr,
+    pub(crate) source: Option<IpAddr>,
+    pub(crate) limit: usize,
+    pub(crate) joins: bool,
+}

@@ -1,0 +1,124 @@
+//! The router's ports: those for peers, and the pages that all local users may read.
+//!
+//! They are bound first and served later, since a predecessor may be serving them meanwhile.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+
+use anyhow::Context;
+use socket2::Type;
+use tokio::net::TcpSocket;
+use weft_cli::LaunchArgs;
+use weft_linux::busy_resources::retry_while_busy;
+use weft_linux::udp::{bind_beside, bind_shared};
+
+use crate::config::Config;
+use crate::daemon::{Handle, streams};
+use crate::handover::gate::Gate;
+use crate::handover::{Kept, Sockets};
+use crate::http::status_page::flows::RecentFlows;
+use crate::http::{self, status_page};
+
+/// The TCP listeners, not served yet.
+pub(crate) struct Listeners {
+    control: TcpListener,
+    pages: Vec<(SocketAddr, TcpListener, axum::Router)>,
+    kept: Vec<Kept>,
+}
+
+impl Listeners {
+    /// Binds all ports; also returns a UDP socket for each thread that receives frames.
+    pub(crate) async fn bind(
+        args: &LaunchArgs,
+        config: &Config,
+        daemon: &Handle,
+        sockets: &Sockets,
+    ) -> anyhow::Result<(Self, Vec<UdpSocket>)> {
+        let addr = streams::listen_address(config.host.address, config.peer.mesh.port);
+        let in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
+        let listen = || streams::listen(addr, sockets.share_port(Type::STREAM, addr.port()));
+        let control =
+            retry_while_busy(in_use, || sockets.open(format!("tcp {addr}"), listen)).await;
+        let (control, kept) =
+            control.map_err(|error| streams::not_listening("TCP", addr, error))?;
+        let (mut udp, mut all_kept) = (Vec::new(), vec![kept]);
+        for number in 0..config.host.threads.get() {
+            let bind = || match udp.first() {
+                Some(first) => bind_beside(first),
+                None => {
+                    let is_moved = sockets.share_port(Type::DGRAM, addr.port());
+                    // Neighbours would go on sending to the old address.
+                    drop(sockets.take_all("stream "));
+                    bind_shared(addr, is_moved)
+                }
+            };
+            let socket = retry_while_busy(in_use, || {
+                sockets.open(format!("udp {addr} {number}"), bind)
+            })
+            .await;
+            let (socket, kept) =
+                socket.map_err(|error| streams::not_listening("UDP", addr, error))?;
+            udp.push(socket);
+            all_kept.push(kept);
+        }
+        let mut pages = Vec::new();
+        for (flag, addr, routes) in wanted_pages(args, config, daemon) {
+            let listen = || listen_for_pages(addr, sockets.share_port(Type::STREAM, addr.port()));
+            let (listener, kept) = sockets.open(format!("page {addr}"), listen).with_context(|| {
+                format!("cannot listen for status requests on {addr}: choose another {flag} (empty: none)")
+            })?;
+            pages.push((addr, listener, routes));
+            all_kept.push(kept);
+        }
+        Ok((
+            Self {
+                control,
+                pages,
+                kept: all_kept,
+            },
+            udp,
+        ))
+    }
+
+    /// Serves them until the runtime ends.
+    pub(crate) fn serve(self, daemon: &Handle, gate: &Gate) -> io::Result<Vec<Kept>> {
+        let control = tokio::net::TcpListener::from_std(self.control)?;
+        tokio::spawn(streams::accept_all(control, daemon.0.clone()));
+        for (addr, listener, routes) in self.pages {
+            let listener = gate.guard(tokio::net::TcpListener::from_std(listener)?);
+            tokio::spawn(status_page::serve(listener, routes, addr));
+        }
+        Ok(self.kept)
+    }
+}
+
+/// Each with the flag that gives its address.
+fn wanted_pages(
+    args: &LaunchArgs,
+    config: &Config,
+    daemon: &Handle,
+) -> Vec<(&'static str, SocketAddr, axum::Router)> {
+    let pages = http::pages(daemon.clone(), RecentFlows::new(&config.host.socket));
+    let [http, metrics] =
+        [&args.weave.http_addr, &args.weave.metrics_addr].map(|at| Some(at.as_ref()?.0?.0));
+    let all = [
+        ("--status-addr", config.host.status_addr, pages.clone()),
+        ("--http-addr", http, http::weave::pages(daemon.clone())),
+        ("--metrics-addr", metrics, pages),
+    ];
+    all.into_iter()
+        .filter_map(|(flag, addr, routes)| Some((flag, addr?, routes)))
+        .collect()
+}
+
+fn listen_for_pages(addr: SocketAddr, beside: bool) -> io::Result<TcpListener> {
+    let socket = if addr.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
+    socket.set_reuseaddr(true)?;
+    socket.set_reuseport(beside)?;
+    socket.bind(addr)?;
+    socket.listen(1024)?.into_std()
+}

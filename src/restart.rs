@@ -1,0 +1,193 @@
+//! `weft restart`: launches this program to take over from the running router, with that one's settings.
+//!
+//! They are read from its process, so that it may be of any release. A service is left to systemd, which reads its
+//! settings anew and goes on supervising it.
+
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, anyhow, bail};
+use clap::Args;
+use weft_api::Client;
+use weft_cli::commands::launch::greeting;
+use weft_cli::{GlobalArgs, relaunch};
+use weft_linux::descriptors::trusted_peer;
+use weft_linux::executor::block_on;
+
+use crate::clock::now;
+use crate::launch::LAST_WORDS;
+use crate::program::{DETACHED, STANDING_BY};
+
+/// Replace the running router without loss, by this program or with new settings
+///
+/// Frames, queries and calls wait for some milliseconds. Settings that are not given stay as they
+/// are, and the configuration file is read again. If the new router cannot start, the old one goes on.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Examples:
+  weft restart                        after installing a new release
+  weft restart --dns-ttl 5            with one setting changed
+  weft restart --no-fastdp=false      with a switch turned off again")]
+pub struct RestartArgs {
+    /// What is to change, as for `weft launch`
+    #[arg(
+        value_name = "LAUNCH_ARGUMENT",
+        trailing_var_arg = true,
+        allow_hyphen_values = true
+    )]
+    pub arguments: Vec<OsString>,
+}
+
+/// The variables that say how a process was started, and are no settings.
+const OF_PROCESS: [&str; 4] = ["WEFT_ARGS", "WEFT_FOREGROUND", DETACHED, STANDING_BY];
+
+/// Runs `weft restart`. `definition` is that of the whole command line.
+///
+/// # Errors
+/// No router runs here, or the new one has not started.
+pub fn run(
+    global: &GlobalArgs,
+    args: &RestartArgs,
+    definition: &clap::Command,
+) -> anyhow::Result<()> {
+    let router = Process::behind(&global.socket)?;
+    if let Some(unit) = router.unit() {
+        if !args.arguments.is_empty() {
+            bail!(
+                "the router is the service {unit}: put its settings into /etc/default/weft, and run `weft restart` without arguments"
+            );
+        }
+        restart_service(&router, &unit)?;
+        greeting::greet(global);
+        return Ok(());
+    }
+    if !router.is_here() {
+        bail!(
+            "the router runs in a container: start a container of the new image beside it, with the same options, and then remove the old one"
+        );
+    }
+    let words = relaunch::words(definition, &router.list("cmdline")?, &args.arguments)?;
+    let environment = router.list("environ")?;
+    let settings = environment.iter().filter_map(|entry| {
+        let (name, value) = entry
+            .as_bytes()
+            .split_at(entry.as_bytes().iter().position(|byte| *byte == b'=')?);
+        let name = std::str::from_utf8(name).ok()?;
+        let is_kept = name.starts_with("WEFT_")
+            && !OF_PROCESS.contains(&name)
+            && std::env::var_os(name).is_none();
+        is_kept.then(|| (name, OsStr::from_bytes(value.get(1..).unwrap_or_default())))
+    });
+    let mut launch = Command::new("/proc/self/exe");
+    launch
+        .arg0("weft")
+        .args(global.json.then_some("--json"))
+        .args(words)
+        .envs(settings);
+    // The router's relative paths lead from there.
+    let error = launch
+        .env("WEFT_SOCKET", std::path::absolute(&global.socket)?)
+        .current_dir(router.0.join("cwd"))
+        .exec();
+    Err(error).context("cannot launch the new router")
+}
+
+/// Runs `weft probe`: succeeds if the router at the control socket is in this container, and not in another one that
+/// shares the socket.
+///
+/// # Errors
+/// It is not.
+pub fn probe(global: &GlobalArgs) -> anyhow::Result<()> {
+    match Process::behind(&global.socket)?.is_here() {
+        true => Ok(()),
+        false => bail!("the router of this container has not taken over"),
+    }
+}
+
+/// Has systemd replace the router. A unit that does not launch it with `--takeover` can only stop and start it.
+fn restart_service(router: &Process, unit: &str) -> anyhow::Result<()> {
+    let can_reload = router
+        .list("cmdline")?
+        .iter()
+        .any(|word| word == "--takeover");
+    let (verb, begun) = (if can_reload { "reload" } else { "restart" }, now().unix);
+    let done = Command::new("systemctl")
+        .args([verb, unit])
+        .stdin(Stdio::null())
+        .output();
+    let done = done.context("cannot run systemctl")?;
+    if done.status.success() {
+        return Ok(());
+    }
+    let since = format!("--since=@{}.{:06}", begun.as_secs(), begun.subsec_micros());
+    let journal = Command::new("journalctl")
+        .args(["--output=cat", "--unit", unit, &since])
+        .output();
+    let journal =
+        String::from_utf8_lossy(&journal.map(|journal| journal.stdout).unwrap_or_default())
+            .into_owned();
+    let said = journal.lines().find_map(|line| {
+        line.strip_prefix(LAST_WORDS)
+            .or(line.strip_prefix("error: "))
+    });
+    Err(anyhow!(said.map_or_else(
+        || String::from_utf8_lossy(&done.stderr).trim().to_owned(),
+        str::to_owned
+    )))
+}
+
+/// A running router, by its directory in `/proc`.
+struct Process(PathBuf);
+
+impl Process {
+    fn behind(socket: &Path) -> anyhow::Result<Self> {
+        let client = Client::new(socket);
+        let pid = UnixStream::connect(client.socket()).and_then(|stream| trusted_peer(&stream));
+        match pid {
+            Ok(pid) => Ok(Self(format!("/proc/{pid}").into())),
+            // The client has the words for it.
+            Err(error) => {
+                Err(block_on(client.network())?.map_or_else(Into::into, |_| error.into()))
+            }
+        }
+    }
+
+    /// Whether it has the same files as this process.
+    fn is_here(&self) -> bool {
+        let id = |root: &Path| fs::metadata(root).map(|root| (root.dev(), root.ino())).ok();
+        id(&self.0.join("root")) == id(Path::new("/"))
+    }
+
+    /// The systemd service that it is the router of. One that was launched by hand may be in another service's cgroup.
+    fn unit(&self) -> Option<String> {
+        self.list("environ")
+            .ok()?
+            .iter()
+            .find(|entry| entry.as_bytes().starts_with(b"NOTIFY_SOCKET="))?;
+        let cgroups = fs::read_to_string(self.0.join("cgroup")).ok()?;
+        let mut names = cgroups.lines().filter_map(|line| line.rsplit('/').next());
+        names
+            .find(|name| name.ends_with(".service"))
+            .map(str::to_owned)
+    }
+
+    /// The entries of its `cmdline` or `environ`.
+    fn list(&self, name: &str) -> anyhow::Result<Vec<OsString>> {
+        let path = self.0.join(name);
+        let bytes = fs::read(&path)
+            .with_context(|| format!("cannot read the router's settings in {}", path.display()))?;
+        let entries = bytes
+            .strip_suffix(&[0])
+            .unwrap_or(&bytes)
+            .split(|byte| *byte == 0);
+        Ok(entries
+            .map(|entry| OsStr::from_bytes(entry).to_owned())
+            .collect())
+    }
+}

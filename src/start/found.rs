@@ -1,0 +1,149 @@
+//! The state as a router finds it at its start: locked, checked against this machine, and completed.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use rand_chacha::ChaCha20Rng;
+use rand_core::SeedableRng;
+use tracing::warn;
+use weft_peer::Handover;
+use weft_router::Identity;
+
+use super::AlreadyRunning;
+use crate::config::Config;
+use crate::handover::Sockets;
+use crate::machine_identity::{Machine, Verdict};
+use crate::state::{PoolState, RuntimeCopy, State, StateError, Store, history, neighbours};
+use crate::{random, survivors};
+
+/// The name of the state's lock among the descriptors of a handover.
+const LOCK: &str = "lock";
+
+/// The state as it is at the start.
+pub(super) struct Found {
+    pub(super) identity: Identity,
+    pub(super) store: Store,
+    pub(super) state: State,
+    /// Nobody has heard of this peer yet.
+    is_new: bool,
+    /// Where the copy of another host's state is, if it was one.
+    pub(super) set_aside: Option<PathBuf>,
+    /// The marks of the machine it was written on, if it is not clear yet whether that is this one.
+    pub(super) doubt: Option<Machine>,
+}
+
+impl Found {
+    pub(super) async fn open(dir: &Path, sockets: &Sockets) -> anyhow::Result<Self> {
+        let store = lock(dir, sockets).await?;
+        let new = || {
+            anyhow::Ok(State::new(&Identity::generate(
+                &mut ChaCha20Rng::from_seed(random::seed()?),
+            )))
+        };
+        let loaded = store.load()?;
+        let is_new = loaded.is_none();
+        let mut state = loaded.map_or_else(new, Ok)?;
+        let before = state.machine.take().unwrap_or_default();
+        let (here, verdict) = Machine::settled(&before).await;
+        let (mut set_aside, mut doubt) = (None, None);
+        state.machine = Some(match verdict {
+            Verdict::Same => here.or(before),
+            Verdict::Open => {
+                doubt = Some(before.clone());
+                before
+            }
+            Verdict::Another => {
+                set_aside = Some(store.set_aside()?);
+                // The targets are not private to the host we were cloned from.
+                let (targets, stopped_cleanly) = (state.targets, state.stopped_cleanly);
+                state = State {
+                    targets,
+                    stopped_cleanly,
+                    ..new()?
+                };
+                here
+            }
+        });
+        let identity = state.identity().with_context(|| {
+            format!(
+                "the key in the state directory {} is damaged",
+                dir.display()
+            )
+        })?;
+        if let Some(kept) = &set_aside {
+            warn!(name = %identity.peer_name(), kept = %kept.display(), "the state is a copy of another host's: this one starts as a new peer");
+        }
+        Ok(Self {
+            identity,
+            store,
+            state,
+            is_new: is_new || set_aside.is_some(),
+            set_aside,
+            doubt,
+        })
+    }
+
+    /// Adds the containers that the state lacks, and writes it with the number of this run. Returns why that failed, if so.
+    /// A predecessor's state lacks nothing, and is its own until it has handed over.
+    pub(super) async fn begin_run(
+        &mut self,
+        config: &Config,
+        handover: Option<&Handover>,
+    ) -> anyhow::Result<Option<String>> {
+        let runtime_copy = RuntimeCopy::new(&config.host.socket, config.peer.name);
+        if let Some(handover) = handover {
+            handover.ensure_of(config.peer.name)?;
+            self.store.runtime_copy = Some(runtime_copy);
+            return Ok(None);
+        }
+        let last_run = runtime_copy.load(&self.state);
+        survivors::recover(config, &mut self.state, last_run.as_ref(), self.is_new).await?;
+        self.store.runtime_copy = Some(runtime_copy);
+        self.state.generation = config.peer.generation;
+        self.state.stopped_cleanly = false;
+        match self.store.save(&self.state) {
+            // An existing peer can run without saving for a while, and its containers need it.
+            Err(error) if !self.is_new => Ok(Some(format!("{:#}", anyhow::Error::from(error)))),
+            saved => Ok(saved.map(|()| None)?),
+        }
+    }
+
+    /// The state as the peer takes it.
+    pub(super) fn for_peer(&self) -> anyhow::Result<weft_peer::state::State> {
+        Ok(weft_peer::state::State {
+            pools: self
+                .state
+                .pools
+                .values()
+                .map(PoolState::saved)
+                .collect::<Result<_, _>>()?,
+            names: self.state.names.clone(),
+            sections: self.state.sections(),
+            history: history::load(self.store.path()),
+            neighbours: neighbours::load(self.store.path()),
+        })
+    }
+}
+
+/// Locks the directory, or shares the predecessor's lock.
+async fn lock(dir: &Path, sockets: &Sockets) -> anyhow::Result<Store> {
+    let store = match sockets.take::<File>(LOCK) {
+        Some(lock) => Store::inherit(dir, lock).with_context(|| {
+            format!(
+                "the running router's state is not in {}: give the same --state-dir",
+                dir.display()
+            )
+        })?,
+        None => match Store::open_when_free(dir).await {
+            Err(StateError::Locked(dir)) => {
+                return Err(AlreadyRunning(format!("its state is in {}", dir.display())).into());
+            }
+            opened => opened?,
+        },
+    };
+    // Only the process's end releases it. Whoever gets it next then finds the TAPs free, and no firewall tool of ours
+    // about to write a rule.
+    std::mem::forget(sockets.keep(LOCK.to_owned(), &store.share_lock()?)?);
+    Ok(store)
+}
