@@ -431,9 +431,8 @@ async fn hand_over(
         .map_err(Failure::unavailable)?;
     let successor = successor.map_err(|error| {
         Failure::bad(format!(
-            "the running router cannot reach the new one: {error}"
+            "the running router cannot reach the new one ({error}): run it as root, and in the host's network namespace (--net=host)"
         ))
-        .hint("run it as root, and in the host's network namespace (--net=host)")
     })?;
     daemon.end(Ending::Handover(successor)).await;
     Ok(StatusCode::NO_CONTENT)

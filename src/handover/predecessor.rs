@@ -53,7 +53,7 @@ impl Predecessor {
         let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
         match client.hand_over(&name).await {
             Ok(()) => {}
-            Err(error) if error.is_not_found() => {
+            Err(error) if error.is_of_another_release() => {
                 info!("the running router is of a release without handovers: it is stopped");
                 client.stop().await?;
                 wait_until_stopped(&client).await?;

@@ -168,19 +168,21 @@ fn the_fast_datapath_gateways_and_further_networks_stay_as_they_are() {
     }
     let lab = Lab::bare("handover-all", 4, 1);
     sh(&lab, "host4", "ip addr add 10.9.0.1 dev lo");
-    for (n, host) in (1..).zip(HOSTS) {
+    for host in HOSTS {
         let launch = format!("weft launch {} host1 host2", TRUST.join(" "));
         sh(
             &lab,
             host,
             &format!("ip route add 10.9.0.0/16 via 198.18.0.4; {launch}"),
         );
+    }
+    for (n, host) in (1..).zip(HOSTS) {
         let network = if n == 1 { "" } else { "--network blue" };
         sh(
             &lab,
             host,
             &format!(
-                "ip netns add b; weft attach netns:c{n}; weft attach {network} 10.7.0.{n}/24 netns:b"
+                "ip netns add b; weft attach --name c{n} netns:c{n}; weft attach {network} 10.7.0.{n}/24 netns:b"
             ),
         );
     }
@@ -379,11 +381,18 @@ fn a_release_is_replaced_with_its_settings_and_as_a_neighbour_notices_nothing() 
     }
     for before in released() {
         let lab = Lab::bare("handover-release", 2, 1);
+        for host in ["host1", "host2"] {
+            sh(
+                &lab,
+                host,
+                &format!("{before} launch {PASSWORD} host1 host2"),
+            );
+        }
         for (n, host) in [(1, "host1"), (2, "host2")] {
             sh(
                 &lab,
                 host,
-                &format!("{before} launch {PASSWORD} host1 host2; {before} attach netns:c{n}"),
+                &format!("{before} attach --name c{n} netns:c{n}"),
             );
         }
         lab.ok("host1", &["weft", "restart"]);
@@ -427,7 +436,7 @@ fn a_supervised_router_stands_by_and_is_back_when_its_successor_ends() {
         &lab,
         "host1",
         &format!(
-            "kill {first} while [ -e /proc/{}/exe ]; do sleep 0.02; done",
+            "kill {0}; while [ -e /proc/{0}/exe ]; do sleep 0.02; done",
             first.trim()
         ),
     );

@@ -173,6 +173,10 @@ impl Peer {
         if stale.clients || have_names_changed {
             self.derive_clients(at);
         }
+        if self.upkeep.neighbours.is_empty() {
+            // The first is remembered at once: it tells the next run that it is not alone.
+            self.review_neighbours(at);
+        }
         if stale.own_names {
             self.outbox.disk.set_names(self.mesh.names().clone());
         }

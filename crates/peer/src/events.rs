@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::net::SocketAddr;
+use std::time::Instant;
 
 use tracing::{debug, error, info, warn};
 use weft_api::{Cidr, ContainerId};
@@ -113,6 +114,13 @@ impl Peer {
             || self.datapaths.by_kernel().next().is_some()
     }
 
+    pub(crate) fn review_neighbours(&mut self, now: Instant) {
+        if neighbours::review(&mut self.upkeep.neighbours, &mut self.mesh, now) {
+            self.effects
+                .push_back(Effect::SaveNeighbours(self.upkeep.neighbours.clone()));
+        }
+    }
+
     /// Cleans up: old MACs, leftovers of containers and objects, and peers that have gone silent.
     fn maintain(&mut self, now: Now) {
         let (mesh, at) = (&mut self.mesh, now.instant);
@@ -122,10 +130,8 @@ impl Peer {
         self.upkeep
             .reservations
             .review(&self.objects, &mut mesh.ipam, &mut self.outbox, at);
-        if neighbours::review(&mut self.upkeep.neighbours, mesh, at) {
-            self.effects
-                .push_back(Effect::SaveNeighbours(self.upkeep.neighbours.clone()));
-        }
+        self.review_neighbours(at);
+        let mesh = &mut self.mesh;
         self.warnings.review_macs(mesh);
         mesh.set_latest(time::latest_run(now.unix_seconds()));
         mesh.maintain(at);
