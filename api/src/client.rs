@@ -572,6 +572,16 @@ mod tests {
         assert!(matches!(error, CallError::NotRunning { .. }), "{error}");
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_patient_client_waits_once_for_a_router_that_does_not_come() {
+        let client = Client::new("/nonexistent/weft.sock").patient();
+        for waits in [true, false] {
+            let begun = Instant::now();
+            assert!(client.status().await.unwrap_err().is_absence());
+            assert_eq!(begun.elapsed() >= ABSENCE, waits);
+        }
+    }
+
     #[tokio::test]
     async fn ids_and_bodies_arrive_as_they_were() {
         let router = Router::new().route(

@@ -92,3 +92,33 @@ pub(crate) struct Sending {
     pub(crate) limit: usize,
     pub(crate) joins: bool,
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::Message;
+
+    /// Whether all that is in `part` is in `whole`, at the same place.
+    fn holds(whole: &Value, part: &Value) -> bool {
+        match (whole, part) {
+            (Value::Object(whole), Value::Object(part)) => part
+                .iter()
+                .all(|(key, part)| whole.get(key).is_some_and(|whole| holds(whole, part))),
+            (Value::Array(whole), Value::Array(part)) => {
+                whole.len() == part.len() && whole.iter().zip(part).all(|(a, b)| holds(a, b))
+            }
+            _ => whole == part,
+        }
+    }
+
+    /// The recording is of a host of a lab, with a gateway and one neighbour on the fast datapath. It never changes.
+    #[test]
+    fn what_the_first_release_with_handovers_sends_is_read_whole() {
+        for line in include_str!("recorded.json").lines() {
+            let message: Message = serde_json::from_str(line).unwrap();
+            let recorded = serde_json::from_str(line).unwrap();
+            assert!(holds(&serde_json::to_value(message).unwrap(), &recorded));
+        }
+    }
+}

@@ -380,6 +380,23 @@ fn a_node_has_its_network_last_and_only_while_weft_is_part_of_the_cluster() {
     let gateway = result["routes"][0]["gw"].as_str().unwrap();
     assert!(bed.lab.ok("host1", &["weft", "ps"]).contains(gateway));
 
+    // It names `portmap` through a plugin of its own, which speaks the version that every `portmap` knows.
+    let bin = installer.host.path().join("bin");
+    let call = format!(
+        r#"cd {}; printf '#!/bin/sh\ntee asked' >portmap; chmod +x portmap
+        echo '{{"cniVersion":"1.1.0"}}' | env CNI_COMMAND=ADD CNI_PATH=. ./weft-portmap; cat asked"#,
+        bin.display()
+    );
+    assert_eq!(
+        bed.lab.ok("host1", &["sh", "-ec", &call]),
+        r#"{"cniVersion":"1.1.0"}{"cniVersion":"1.0.0"}"#
+    );
+
+    fs::remove_dir_all(installer.host.path().join("net.d")).unwrap();
+    eventually("the network is put back", SOON, || {
+        ensure(installer.network().is_some(), installer.log())
+    });
+
     // An upgrade, or a host that restarts.
     assert!(installer.ends());
     installer.start();
@@ -388,6 +405,21 @@ fn a_node_has_its_network_last_and_only_while_weft_is_part_of_the_cluster() {
     assert!(!installer.ends());
     assert!(program.exists(), "pods cannot end without it");
     assert!(installer.log().contains("was removed from the cluster"));
+}
+
+#[test]
+fn a_router_is_not_ready_before_it_knows_the_nodes() {
+    if !possible() {
+        return;
+    }
+    let mut bed = bed("kube-ready");
+    bed.server.take().unwrap().end();
+    bed.launch("host1");
+    let is_ready = |bed: &Bed| metrics(&bed.lab, "host1")["weft_ready"] == 1;
+    assert!(!is_ready(&bed));
+    bed.server = Some(bed.serve());
+    bed.launch("host2");
+    eventually("it is ready", SOON * 2, || ensure(is_ready(&bed), "no"));
 }
 
 #[test]

@@ -148,9 +148,9 @@ fn names_of_a_host_whose_router_restarts_within_seconds_are_known_all_the_while(
     }
     lab.pings("c1", "c2", SOON);
 
-    // A stop is meant, so the names go; and come back with the router, in a mesh where nothing else is wrong.
+    // After the grace period the names go; and come back with the router, in a mesh where nothing else is wrong.
     lab.ok("host2", &["weft", "stop"]);
-    eventually("the name is gone", SOON, || {
+    eventually("the name is gone", SOON * 2, || {
         let found = lab.exec("host1", &["weft", "dns-lookup", "c2"]);
         ensure(found.code == Some(4), format!("{found:?}"))
     });

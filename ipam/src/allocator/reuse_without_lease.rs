@@ -241,6 +241,16 @@ mod tests {
     }
 
     #[test]
+    fn with_a_lease_unused_addresses_go_first_right_after_a_start() {
+        let (mut host, [a, _]) = power_cut();
+        for n in [2, 3] {
+            host.allocator.take_over(peer(n), host.now);
+        }
+        host.free("a", a);
+        assert_ne!(host.allocate("new").unwrap(), a);
+    }
+
+    #[test]
     fn what_was_given_back_stays_in_use_for_others_until_there_is_a_lease() {
         let (mut host, [a, b]) = power_cut();
         let before = host.allocator.in_use();

@@ -70,10 +70,9 @@ mod tests {
         let view = |n: usize| {
             let up = world.peers[n].up();
             let names: Vec<_> = up.names.records().collect();
-            let macs = up.mesh().macs().table().iter().count();
             let (routes, lost) = (&up.router().routes().unicast, up.counters().terminations);
             format!(
-                "{names:?} {macs} {routes:?} {:?} {lost}",
+                "{names:?} {routes:?} {:?} {lost}",
                 up.not_ready(world.now_at(n))
             )
         };

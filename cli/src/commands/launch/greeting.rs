@@ -175,6 +175,21 @@ mod tests {
         }
     }
 
+    /// A router whose one target, h2, is connected and reached.
+    fn joined() -> Router {
+        let mut router = crate::testing::busy().router;
+        let other = router
+            .peers
+            .iter()
+            .find(|peer| peer.reachable == Reach::Direct);
+        router.target_status = vec![TargetStatus {
+            connected: true,
+            peer: other.map(|peer| peer.name),
+            ..target("h2")
+        }];
+        router
+    }
+
     #[test]
     fn each_peer_is_told_of_in_words() {
         let h1 = target("h1");
@@ -202,11 +217,7 @@ mod tests {
 
     #[test]
     fn a_launch_waits_for_the_settings_of_a_peer_that_is_connected() {
-        let mut router = crate::testing::busy().router;
-        router.target_status = vec![TargetStatus {
-            connected: true,
-            ..target("h2")
-        }];
+        let mut router = joined();
         for (version, answered) in [(None, false), (Some("0.1.0"), true)] {
             for peer in &mut router.peers {
                 peer.version = version.map(str::to_owned);
@@ -236,10 +247,11 @@ mod tests {
             message[1].contains("on other hosts: weft launch "),
             "{message:?}"
         );
-        report.router.target_status = vec![TargetStatus {
-            connected: true,
-            ..target("h2")
-        }];
+        report.router = joined();
         assert!(words(&report)[1].ends_with("connected to h2"));
+        for peer in &mut report.router.peers {
+            peer.reachable = Reach::Unreachable;
+        }
+        assert_eq!(words(&report).len(), 1, "no frames flow yet");
     }
 }

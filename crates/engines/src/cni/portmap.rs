@@ -14,6 +14,8 @@ use super::{MAX_CONFIG, version_of};
 
 /// What the program is called as this plugin.
 pub const NAME: &str = "weft-portmap";
+/// Where Debian has the plugins that every engine brings.
+pub(super) const DEBIAN_BIN_DIR: &str = "/usr/lib/cni";
 
 /// Runs the command given by the environment and standard input, and prints the result.
 pub fn run() -> ExitCode {
@@ -39,7 +41,7 @@ fn call(config: &str) -> io::Result<(String, bool)> {
         return Ok((String::new(), true));
     }
     let dirs = env::var_os("CNI_PATH").unwrap_or_default();
-    let dirs = env::split_paths(&dirs).chain([super::setup::DEBIAN_BIN_DIR.into()]);
+    let dirs = env::split_paths(&dirs).chain([DEBIAN_BIN_DIR.into()]);
     let program = dirs
         .map(|dir| dir.join("portmap"))
         .find(|path| path.exists());

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use weft_linux::files;
 
-use super::{NAME, portmap};
+use super::NAME;
+use super::portmap::{self, DEBIAN_BIN_DIR};
 use crate::replace;
 
 /// Where container engines look for plugins.
@@ -23,8 +24,6 @@ pub const DRIVER: &str = "weft";
 /// Where it looks for drivers from release 5 on.
 pub const DRIVER_DIR: &str = "/usr/local/lib/netavark";
 const CONF: &str = "10-weft.conflist";
-/// Where Debian has the plugins that every engine brings.
-pub(super) const DEBIAN_BIN_DIR: &str = "/usr/lib/cni";
 
 /// Installs the plugin and the network configuration; returns the paths written.
 ///

@@ -219,6 +219,30 @@ mod tests {
         assert_eq!(receive.open(&mut sealed.clone()), Err(DropReason::Replayed));
     }
 
+    proptest! {
+        #[test]
+        fn a_session_that_is_handed_over_goes_on_in_one_place(before in 0..200_usize) {
+            let (send, mut receive) = pair();
+            let earlier: Vec<_> = (0..before).map(|_| packet(&send, b"earlier")).collect();
+            for sealed in &earlier {
+                prop_assert!(receive.open(&mut sealed.clone()).is_ok());
+            }
+            let resume = |(receiver, handed)| SendSession::resume(receiver, &handed).unwrap();
+            let (first, second) = (resume(send.hand_over()), resume(send.hand_over()));
+            for spent in [send, second] {
+                prop_assert_eq!(spent.seal(&mut [0; OVERHEAD]), Err(DropReason::SessionExpired));
+            }
+            let mut receive = RecvSession::resume(&receive.hand_over()).unwrap();
+            let mut later: Vec<_> = (0..100).map(|_| packet(&first, b"later")).collect();
+            for sealed in later.iter_mut().rev() {
+                prop_assert_eq!(receive.open(sealed), Ok(&b"later"[..]));
+            }
+            for mut sealed in earlier {
+                prop_assert_eq!(receive.open(&mut sealed), Err(DropReason::Replayed));
+            }
+        }
+    }
+
     #[test]
     fn a_forged_packet_does_not_move_the_window() {
         let (send, mut receive) = pair();

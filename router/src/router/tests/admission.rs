@@ -575,6 +575,22 @@ fn refusals_are_counted_by_their_reason() {
     );
 }
 
+#[test]
+fn a_wrong_password_is_no_complaint_once_the_two_are_connected() {
+    let mut net = Net::new([with_password(0, "old"), with_password(1, "new")]);
+    net.connect(0, "n1");
+    net.run_secs(60);
+    assert!(net.failure(0).info.contains("password"));
+    let both = ["old", "new"].into_iter().filter_map(psk);
+    net.nodes[0].router.set_passwords(both.collect());
+    net.connect(1, "n0");
+    for _ in 0..100 {
+        net.run_secs(1);
+        let states: Vec<_> = net.statuses(0).iter().map(|one| one.state).collect();
+        assert!(net.established(0, 1) && states.len() == 1, "{states:?}");
+    }
+}
+
 fn with_password(n: u8, password: &str) -> Config {
     Config {
         psks: psk(password).into_iter().collect(),
