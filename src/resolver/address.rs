@@ -24,13 +24,21 @@ pub(crate) async fn reserve(
 ) -> anyhow::Result<()> {
     let others = netlink.list_noted(&note_of(bridge)).await?;
     let bridges: Vec<&str> = others.iter().map(String::as_str).chain([bridge]).collect();
-    resolver_address::clear(netlink, &bridges, addr).await?;
     if station::is_possible() {
-        return Ok(());
+        return Ok(resolver_address::clear(netlink, &bridges, addr).await?);
     }
     info!(
         "the resolver shares this host's addresses and firewall: weft may not make network namespaces (CAP_SYS_ADMIN)"
     );
+    // A predecessor may be answering there.
+    if netlink
+        .list_addresses(bridge)
+        .await?
+        .contains(&(addr.into(), 32))
+    {
+        return Ok(());
+    }
+    resolver_address::clear(netlink, &bridges, addr).await?;
     resolver_address::dns_address(netlink, &[bridge], addr, &ipv4(pools))
         .await
         .with_context(|| format!("cannot put the resolver's address {addr} on {bridge}"))

@@ -336,6 +336,23 @@ fn a_router_that_cannot_start_harms_nothing_and_says_why() {
     );
 }
 
+/// As in a pod, where the resolver has no network namespace of its own.
+#[test]
+fn a_resolver_on_the_hosts_bridge_is_handed_over_too() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("handover-pod", 1, 1, &[]);
+    let weft = "setpriv --bounding-set=-sys_admin weft";
+    sh(&lab, "host1", &format!("weft stop; {weft} launch"));
+    let queries = steady(&lab, "c1", "query", "c1.weft.local");
+    let restarts = format!(
+        "ip -4 monitor address >/run/changes & for n in 1 2 3; do {weft} restart; done >&2; kill $!; cat /run/changes"
+    );
+    assert_eq!(sh(&lab, "host1", &restarts), "");
+    end_unharmed(vec![queries]);
+}
+
 #[test]
 fn a_restart_takes_new_settings_and_keeps_the_others() {
     if !possible() {
