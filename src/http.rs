@@ -282,7 +282,7 @@ async fn survey(State(daemon): State<Handle>) -> Reply<Json<Survey>> {
         .request(|daemon, now| daemon.peer.survey(now))
         .await?
     {
-        ((), Answer::Survey(survey)) => Ok(Json(survey)),
+        ((), Answer::Survey(survey, _)) => Ok(Json(survey)),
         ((), Answer::Done | Answer::Address(_)) => {
             Err(Failure::unavailable("the survey has no result").into())
         }

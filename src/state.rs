@@ -112,6 +112,9 @@ pub(crate) struct State {
     /// The node of the Kubernetes cluster that each peer runs on, or ran on last, by the peer's name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kubernetes_nodes: BTreeMap<String, String>,
+    /// The addresses of the services that our own containers declare, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub declared_services: BTreeMap<String, Vec<weft_api::Cidr>>,
 }
 
 /// Ring and allocations of one pool.
@@ -201,6 +204,7 @@ impl State {
             attachments: state.attachments,
             suspended_names: state.suspended_names,
             kubernetes_nodes: state.kubernetes_nodes,
+            declared_services: state.declared_services,
         }
     }
 
@@ -221,6 +225,7 @@ impl State {
             attachments: self.attachments,
             suspended_names: self.suspended_names,
             kubernetes_nodes: self.kubernetes_nodes,
+            declared_services: self.declared_services,
         } = sections;
         for (kind, saved) in objects {
             match kind {

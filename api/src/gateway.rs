@@ -23,7 +23,8 @@ pub struct Gateway {
     /// The source address of outgoing connections; none = the address of the active host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
-    /// The interface that gets `address`; none = the one that is in its subnet.
+    /// The interface that gets `address`, or without one the only interface to leave by; none = the one that is in the
+    /// subnet of `address`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface: Option<String>,
     /// The labels of the containers that use it; none = all containers.

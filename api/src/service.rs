@@ -9,11 +9,22 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::Cidr;
+use crate::gateway::Carrier;
 
 /// The label with a container's health. With any value other than [`HEALTHY`] it gets no new connections.
 pub const HEALTH_LABEL: &str = "weft.health";
 /// Docker's status for a container whose health check passes.
 pub const HEALTHY: &str = "healthy";
+/// The health of a container that its engine has begun to stop.
+pub const STOPPING: &str = "stopping";
+/// The health that `weft service drain` gives a container.
+pub const DRAINED: &str = "drained";
+/// The label by which a container declares the service that it serves.
+pub const NAME_LABEL: &str = "weft.service";
+/// The label with that service's ports, such as `80:8080,53/udp`.
+pub const PORTS_LABEL: &str = "weft.service.ports";
+/// The label that chooses among the container's subnets.
+pub const SUBNET_LABEL: &str = "weft.service.subnet";
 
 /// A service, as applied and as stored on all hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,8 +37,47 @@ pub struct Service {
     /// The labels that select backends, at least one; a container needs all of them.
     pub labels: BTreeMap<String, String>,
     /// Its addresses in the network, at most one of each family; none = those that the router allocates.
+    /// A subnet stands for a free address in it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<Cidr>,
+}
+
+/// A service with the ports that it publishes. As JSON it is a [`Service`] with one more key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Definition {
+    /// The service.
+    #[serde(flatten)]
+    pub service: Service,
+    /// Its way in from outside, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub publish: Option<Publication>,
+}
+
+impl From<Service> for Definition {
+    fn from(service: Service) -> Self {
+        Self {
+            service,
+            publish: None,
+        }
+    }
+}
+
+/// Where clients outside the network reach a service.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Publication {
+    /// The hosts' ports, each with a port of the service as its target.
+    pub ports: Vec<Port>,
+    /// The hosts, by nickname or name; with `address`, in order of preference. Empty = all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<String>,
+    /// A floating address that one of them has at a time; none = all their own addresses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<IpAddr>,
+    /// The interface that gets `address`; none = the one that is in its subnet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interface: Option<String>,
 }
 
 /// A port of a service, and the one that its containers listen on. As text: `80`, `80:8080`, `53/udp`.
@@ -109,6 +159,50 @@ pub struct ServiceInfo {
     pub backends: Vec<IpAddr>,
     /// Problems and their remedies, one sentence each.
     pub trouble: Vec<String>,
+}
+
+/// A [`ServiceInfo`] with the further keys that the router sends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceStatus {
+    /// The service and its backends.
+    #[serde(flatten)]
+    pub info: ServiceInfo,
+    /// Whether containers' labels declare it.
+    #[serde(default)]
+    pub declared: bool,
+    /// Its way in from outside, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub publish: Option<Publication>,
+    /// The host that has its floating address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub carrier: Option<Carrier>,
+}
+
+/// [`Services`] with the further keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceStatuses {
+    /// Sorted by name.
+    pub services: Vec<ServiceStatus>,
+}
+
+/// `PUT /backend`: overrides what an engine says of the health of a local container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetHealth {
+    /// Addresses of the container, or else one of its names.
+    pub container: Vec<String>,
+    /// Its [`HEALTH_LABEL`]; none = what its engine says.
+    pub health: Option<String>,
+}
+
+/// The answer to [`SetHealth`], once all hosts have followed or after some seconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthSet {
+    /// The container's addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The services that select it.
+    pub services: Vec<String>,
+    /// The nicknames of the hosts within reach that have not followed.
+    pub behind: Vec<String>,
 }
 
 #[cfg(test)]

@@ -98,12 +98,12 @@ impl Daemon {
         let bridge = |network| {
             self.peer
                 .local_networks()
-                .find(|(key, ..)| *key == network)
+                .find(|(_, number, _)| Some(*number) == network)
                 .map(|(.., bridge)| bridge)
         };
         let ports = self.peer.desired().containers.ports.iter();
         let bridges = ports
-            .filter_map(|(name, port)| Some((name.as_str(), bridge(&port.network)?)))
+            .filter_map(|(name, port)| Some((name.as_str(), bridge(port.network)?)))
             .collect();
         // The bridges of the last run may have had other names.
         if let Err(error) = self.io.kernel.netlink().assign_ends(&bridges).await {

@@ -16,7 +16,7 @@ pub(super) async fn obtain(
         .await?
     {
         ((), Answer::Address(cidr)) => Ok(cidr),
-        ((), Answer::Done | Answer::Survey(_)) => {
+        ((), Answer::Done | Answer::Survey(..)) => {
             Err(Failure::unavailable("the allocator returned no address"))
         }
     }
@@ -32,6 +32,15 @@ pub(super) async fn of_object(
 ) -> Result<Cidr, Failure> {
     let holder = ContainerId::new(holder(kind, name)).map_err(Failure::bad)?;
     match (wanted, before) {
+        (Some(subnet), before) if subnet == subnet.subnet() && subnet.size() > 2 => match before {
+            Some(before) if before.subnet() == subnet => Ok(before),
+            _ => {
+                obtain(daemon, move |peer, now| {
+                    peer.allocate(holder, Some(subnet), now)
+                })
+                .await
+            }
+        },
         (Some(wanted), before) if before != Some(wanted) => {
             obtain(daemon, move |peer, now| peer.claim(holder, wanted, now)).await
         }

@@ -15,7 +15,9 @@ use super::{Body, Reply, Segment, addresses, command};
 use crate::daemon::Handle;
 
 /// How long to wait until a host carries a new gateway.
-const CARRY_TIMEOUT: Duration = Duration::from_secs(6);
+pub(super) const CARRY_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long a host asks the LAN for an address before it takes it, or says that it cannot.
+pub(super) const PROBE_DELAY: Duration = Duration::from_millis(2500);
 /// How long the gateway's host needs to add a new container to its rules. It does not report that.
 const RULES_DELAY: Duration = Duration::from_millis(300);
 
@@ -36,16 +38,11 @@ async fn list(State(daemon): State<Handle>) -> Reply<Json<api::Gateways>> {
 }
 
 fn info(state: &GatewayState, view: &GatewayView) -> api::GatewayInfo {
-    let users = view.containers.iter().filter_map(|container| {
-        state
-            .gateway
-            .user(container.labels.as_ref()?, &container.addresses)
-    });
     api::GatewayInfo {
         gateway: state.gateway.spec().clone(),
         since: state.since,
         carrier: state.carrier.clone(),
-        containers: users.collect(),
+        containers: state.gateway.users(&view.containers).collect(),
         trouble: state.trouble.clone(),
     }
 }
@@ -59,13 +56,14 @@ async fn apply(
     let before = daemon
         .query(move |peer| {
             peer.object::<Gateway>(&looked_up)
-                .map(|before| before.inner())
+                .and_then(|before| before.inner())
         })
         .await?;
     let is_ipv4 = spec.to.iter().any(|to| to.addr().is_ipv4());
     spec.inner = Some(
         addresses::of_object(&daemon, (Kind::Gateway, &name), spec.inner, before, is_ipv4).await?,
     );
+    let has_address = spec.address.is_some();
     let gateway = Gateway::new(spec).map_err(refusal)?;
     daemon
         .command(|peer, now| peer.apply_gateway(gateway, now))
@@ -74,6 +72,9 @@ async fn apply(
     daemon
         .until(CARRY_TIMEOUT, move |peer| peer.carrier(&awaited).is_some())
         .await?;
+    if has_address {
+        sleep(PROBE_DELAY).await;
+    }
     let find = move |view: &GatewayView| {
         view.gateways
             .iter()

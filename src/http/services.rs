@@ -1,21 +1,30 @@
 //! API handlers for services.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::routing::{delete, get};
+use axum::routing::{delete, get, put};
 use axum::{Json, Router};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
+use weft_api::survey::Silence;
 use weft_api::{Cidr, ContainerId, routes, service as api};
+use weft_desired::policy::Labels;
 use weft_desired::service::{Service, balance, check, overshadowed};
 use weft_gossip::Kind;
-use weft_peer::{Failure, Peer, ServiceView};
+use weft_peer::{Answer, Failure, Followed, Peer, ServiceState, ServiceView};
 
+use super::gateways::{CARRY_TIMEOUT, PROBE_DELAY};
 use super::{Body, Reply, Segment, addresses, command};
 use crate::daemon::Handle;
 
+/// How long hosts are given to follow a drain, and how often they are asked.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(15);
+const FOLLOW_POLL: Duration = Duration::from_millis(100);
+/// How long a host of release 0.2.0 is given, which does not say whether it has followed.
+const FOLLOW_DELAY: Duration = Duration::from_secs(2);
 /// How many unhealthy containers are listed.
 const MAX_LISTED: usize = 4;
 /// How long it takes until all hosts know a service and have published their containers. They do not report that.
@@ -29,17 +38,19 @@ pub(super) fn routes() -> Router<Handle> {
     Router::new()
         .route(routes::SERVICES, get(list).put(apply))
         .route(routes::SERVICE, delete(remove))
+        .route(routes::BACKEND, put(set_health))
         .route(routes::SERVICE_CLIENT, get(client))
 }
 
-async fn list(State(daemon): State<Handle>) -> Reply<Json<api::Services>> {
-    let all = |view: &ServiceView| view.services.iter().map(|one| info(one, view)).collect();
-    Ok(Json(api::Services {
+async fn list(State(daemon): State<Handle>) -> Reply<Json<api::ServiceStatuses>> {
+    let all = |view: &ServiceView| view.services.iter().map(|one| status(one, view)).collect();
+    Ok(Json(api::ServiceStatuses {
         services: daemon.examine(Peer::service_view, all).await?,
     }))
 }
 
-fn info((service, since): &(Arc<Service>, u64), view: &ServiceView) -> api::ServiceInfo {
+fn status(state: &ServiceState, view: &ServiceView) -> api::ServiceStatus {
+    let service = &state.service;
     let (spec, balanced) = (
         service.spec(),
         balance(service, &view.rules.reached, &view.rules.lost),
@@ -48,45 +59,82 @@ fn info((service, since): &(Arc<Service>, u64), view: &ServiceView) -> api::Serv
     if balanced.backends.is_empty() && balanced.ill.is_empty() {
         let labels = spec.labels.iter().map(|(k, v)| format!("{k}={v}"));
         let labels = labels.collect::<Vec<_>>().join(" ");
-        trouble.push(format!(
-            "connections are refused: no container that runs on weft's default network has {labels}"
-        ));
+        trouble.push(match selected(service, view).next() {
+            Some(addr) => format!("connections are refused: {addr} has {labels}, but is in another subnet; add the service with --address net:SUBNET"),
+            None => format!("connections are refused: no container that runs has {labels}"),
+        });
     } else if balanced.backends.is_empty() {
         trouble.push("connections are refused: none of its containers is healthy".to_owned());
     }
     let ill = balanced.ill.iter().take(MAX_LISTED);
-    let ill = ill.map(|(addr, health)| {
+    trouble.extend(ill.map(|(addr, health)| {
         format!("{addr} gets no new connections: its weft.health is {health}")
-    });
-    trouble.extend(ill);
+    }));
+    let apart = balanced
+        .backends
+        .iter()
+        .find(|addr| view.rules.elsewhere.contains_key(addr));
+    let apart = apart.filter(|_| service.publication().is_some());
+    trouble.extend(apart.map(|addr| {
+        format!("{addr} gets no connections from outside: it is not on the default network")
+    }));
+    trouble.extend_from_slice(&state.trouble);
     trouble.extend_from_slice(&view.trouble);
-    let all = view.services.iter().map(|(service, _)| service);
-    trouble.extend(overshadowed(service, all));
-    api::ServiceInfo {
-        service: spec.clone(),
-        since: *since,
-        backends: balanced.backends,
-        trouble,
+    trouble.extend(overshadowed(
+        service,
+        view.services.iter().map(|one| &one.service),
+    ));
+    api::ServiceStatus {
+        info: api::ServiceInfo {
+            service: spec.clone(),
+            since: state.since.unwrap_or_default(),
+            backends: balanced.backends,
+            trouble,
+        },
+        declared: state.since.is_none(),
+        publish: service.publication().cloned(),
+        carrier: state.carrier.clone(),
     }
+}
+
+/// The addresses of the containers that have a service's labels, in whatever subnet.
+fn selected<'a>(service: &'a Service, view: &'a ServiceView) -> impl Iterator<Item = &'a IpAddr> {
+    let containers = view.rules.reached.iter().filter(|one| {
+        one.labels
+            .as_ref()
+            .is_some_and(|labels| service.selects(labels))
+    });
+    containers.flat_map(|one| &one.addresses)
 }
 
 async fn apply(
     State(daemon): State<Handle>,
-    Body(mut spec): Body<api::Service>,
-) -> Reply<Json<api::ServiceInfo>> {
-    check(&spec).map_err(Failure::bad)?;
-    spec.addresses = addresses_of(&daemon, &spec).await?;
-    let name = spec.name.clone();
-    let service = Service::new(spec).map_err(Failure::bad)?;
+    Body(mut definition): Body<api::Definition>,
+) -> Reply<Json<api::ServiceStatus>> {
+    check(&definition).map_err(Failure::bad)?;
+    definition.service.addresses = addresses_of(&daemon, &definition.service).await?;
+    let name = definition.service.name.clone();
+    let floats = definition
+        .publish
+        .as_ref()
+        .is_some_and(|it| it.address.is_some());
+    let service = Service::new(definition).map_err(Failure::bad)?;
     daemon
         .command(|peer, now| peer.apply_service(service, now))
         .await?;
-    sleep(PUBLISH_DELAY).await;
+    if floats {
+        let name = name.clone();
+        daemon
+            .until(CARRY_TIMEOUT, move |peer| peer.is_floating(&name))
+            .await?;
+    }
+    sleep(if floats { PROBE_DELAY } else { PUBLISH_DELAY }).await;
     let find = move |view: &ServiceView| {
-        view.services
+        let found = view
+            .services
             .iter()
-            .find(|(one, _)| one.spec().name == name)
-            .map(|one| info(one, view))
+            .find(|one| one.service.spec().name == name);
+        found.map(|one| status(one, view))
     };
     let found = daemon.examine(Peer::service_view, find).await?;
     Ok(Json(found.ok_or_else(|| {
@@ -97,35 +145,141 @@ async fn apply(
 /// The requested addresses, or else one per container address family; a service keeps those it had.
 async fn addresses_of(daemon: &Handle, spec: &api::Service) -> Result<Vec<Cidr>, Failure> {
     let name = spec.name.clone();
-    let before = daemon
-        .query(move |peer| peer.object::<Service>(&name))
-        .await?;
+    let before = daemon.query(move |peer| peer.service(&name)).await?;
+    let before = before
+        .map(|service| service.spec().addresses.clone())
+        .unwrap_or_default();
     let is_chosen = !spec.addresses.is_empty();
-    let families = if is_chosen {
-        spec.addresses.clone()
-    } else {
-        addresses::default_subnets(daemon).await?
+    let wanted = match is_chosen {
+        true => spec.addresses.clone(),
+        false => subnets_of(daemon, spec).await?,
     };
     let mut all = Vec::new();
-    for cidr in families {
+    for cidr in wanted {
         let is_ipv4 = cidr.addr().is_ipv4();
         let before = before
             .iter()
-            .flat_map(|service| &service.spec().addresses)
             .find(|cidr| cidr.addr().is_ipv4() == is_ipv4)
             .copied();
+        let wanted = Some(cidr).filter(|_| is_chosen || before.is_none());
         all.push(
-            addresses::of_object(
-                daemon,
-                (Kind::Service, &spec.name),
-                is_chosen.then_some(cidr),
-                before,
-                is_ipv4,
-            )
-            .await?,
+            addresses::of_object(daemon, (Kind::Service, &spec.name), wanted, before, is_ipv4)
+                .await?,
         );
     }
     Ok(all)
+}
+
+/// The default subnets, unless all containers with the service's labels are in other ranges.
+async fn subnets_of(daemon: &Handle, spec: &api::Service) -> Result<Vec<Cidr>, Failure> {
+    let defaults = addresses::default_subnets(daemon).await?;
+    let mut others = daemon.query(|peer| peer.desired().ranges.to_vec()).await?;
+    others.retain(|range| !defaults.iter().any(|subnet| range.contains(subnet.addr())));
+    if others.is_empty() {
+        return Ok(defaults);
+    }
+    let labels = spec.labels.clone();
+    daemon
+        .call(move |daemon, now| {
+            daemon
+                .peer
+                .ask_for_labels(labels.keys().map(String::as_str).collect(), now)
+        })
+        .await?;
+    sleep(PUBLISH_DELAY).await;
+    let containers = daemon.query(|peer| peer.gateway_view().containers).await?;
+    let has_labels = |own: &Labels| {
+        spec.labels
+            .iter()
+            .all(|(key, value)| own.get(key) == Some(value))
+    };
+    let held = containers
+        .iter()
+        .filter(|one| one.labels.as_ref().is_some_and(has_labels))
+        .flat_map(|one| &one.addresses);
+    let is_used = |subnet: &Cidr| held.clone().any(|addr| subnet.contains(*addr));
+    others.retain(is_used);
+    others.sort_unstable();
+    others.dedup_by_key(|range| range.addr().is_ipv4());
+    Ok(if others.is_empty() || defaults.iter().any(is_used) {
+        defaults
+    } else {
+        others
+    })
+}
+
+async fn set_health(
+    State(daemon): State<Handle>,
+    Body(request): Body<api::SetHealth>,
+) -> Reply<Json<api::HealthSet>> {
+    let addresses: Vec<IpAddr> = daemon
+        .command(move |peer, now| peer.set_health(&request, now))
+        .await?;
+    let own = addresses.clone();
+    let selecting = move |view: &ServiceView| {
+        let those = view
+            .services
+            .iter()
+            .filter(|one| selected(&one.service, view).any(|addr| own.contains(addr)));
+        those
+            .map(|one| one.service.spec().name.clone())
+            .collect::<Vec<_>>()
+    };
+    let services = daemon.examine(Peer::service_view, selecting).await?;
+    let (begun, mut behind) = (Instant::now(), Vec::new());
+    while !services.is_empty() {
+        behind = hosts_behind(&daemon, &addresses, begun.elapsed() < FOLLOW_DELAY).await?;
+        if behind.is_empty() || begun.elapsed() > FOLLOW_TIMEOUT {
+            break;
+        }
+        sleep(FOLLOW_POLL).await;
+    }
+    Ok(Json(api::HealthSet {
+        addresses,
+        services,
+        behind,
+    }))
+}
+
+/// The hosts within reach whose kernels do not yet treat these addresses as this peer does.
+async fn hosts_behind(
+    daemon: &Handle,
+    addresses: &[IpAddr],
+    counts_older: bool,
+) -> Result<Vec<String>, Failure> {
+    let ((), Answer::Survey(survey, mut followed)) = daemon
+        .request(|daemon, now| daemon.peer.survey(now))
+        .await?
+    else {
+        return Err(Failure::unavailable("the survey has no result"));
+    };
+    let (name, own) = daemon
+        .query(|peer| (peer.config().name, peer.followed()))
+        .await?;
+    let out = |host: &Followed| {
+        addresses
+            .iter()
+            .filter(|addr| host.out_of_service.contains(addr))
+            .collect::<BTreeSet<_>>()
+    };
+    let expected = out(&own);
+    followed.insert(name, own);
+    let is_behind = |name| {
+        followed.get(name).map_or(counts_older, |host| {
+            !host.is_current || out(host) != expected
+        })
+    };
+    let behind = survey
+        .hosts
+        .iter()
+        .filter(|host| is_behind(&host.name))
+        .map(|host| &host.nickname);
+    let silent = survey
+        .silent
+        .iter()
+        .filter(|host| host.why == Silence::NoAnswer)
+        .map(|host| &host.nickname);
+    Ok(behind.chain(silent).cloned().collect())
 }
 
 /// Waits until a container has the rules for services: the caller is about to start it.

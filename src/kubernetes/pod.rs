@@ -3,6 +3,7 @@
 use std::fmt::{self, Write};
 
 use weft_api::policy::{NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL, PORTS_LABEL, selectable};
+use weft_api::service::{HEALTH_LABEL, STOPPING};
 use weft_desired::policy::Labels;
 use weft_kubernetes::Pod;
 
@@ -67,6 +68,9 @@ pub(crate) fn labels(pod: &Pod) -> Labels {
     ];
     let mut labels = metadata.labels.clone();
     labels.extend(ours.map(|(key, value)| (key.to_owned(), value)));
+    if metadata.deletion_timestamp.is_some() {
+        labels.insert(HEALTH_LABEL.to_owned(), STOPPING.to_owned());
+    }
     selectable(labels)
 }
 

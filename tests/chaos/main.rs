@@ -44,6 +44,8 @@ mod machine;
 mod matrix;
 #[path = "../netns/member.rs"]
 mod member;
+#[path = "../netns/mirror.rs"]
+mod mirror;
 mod overload;
 #[path = "../netns/ports.rs"]
 mod ports;

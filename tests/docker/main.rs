@@ -14,6 +14,7 @@
 mod absence;
 mod bed;
 mod command;
+mod deployments;
 mod docker_network;
 mod groups;
 mod images;

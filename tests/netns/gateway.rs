@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::support::{Helper, Lab, SOON, ensure, eventually, possible, run};
 
-const WORLD: &str = "203.0.113.1";
+pub(crate) const WORLD: &str = "203.0.113.1";
 const PORT: &str = "7000";
 /// The gateway's address on the virtual LAN.
 const OUTER: &str = "198.18.0.77";
@@ -17,7 +17,7 @@ const OUTER: &str = "198.18.0.77";
 const MOST: Duration = Duration::from_secs(10);
 
 /// Three hosts in a network and the world, with a container on each host.
-fn lab(name: &str, launch: &[&str]) -> (Lab, Helper) {
+pub(crate) fn lab(name: &str, launch: &[&str]) -> (Lab, Helper) {
     let lab = Lab::bare(name, 4, 1);
     lab.ok("host1", &[&["weft", "launch"], launch].concat());
     for host in ["host2", "host3"] {
@@ -34,7 +34,7 @@ fn lab(name: &str, launch: &[&str]) -> (Lab, Helper) {
 }
 
 /// What came of new connections: their addresses, and the longest time without one that worked.
-fn outcome(knocks: &[String]) -> (BTreeSet<String>, Duration) {
+pub(crate) fn outcome(knocks: &[String]) -> (BTreeSet<String>, Duration) {
     let knocks = knocks.iter().filter_map(|line| line.split_once(' '));
     let worked = knocks.filter(|(_, address)| *address != "-");
     let worked: Vec<(u64, &str)> = worked.map(|(at, a)| (at.parse().unwrap(), a)).collect();
@@ -54,7 +54,7 @@ fn carried_by(lab: &Lab, seen_from: &str, host: &str) {
 }
 
 /// Cuts a host off from all others, or mends that.
-fn wires(lab: &Lab, word: &str, host: &str) {
+pub(crate) fn wires(lab: &Lab, word: &str, host: &str) {
     for other in ["host1", "host2", "host3", "host4"] {
         if other != host {
             run(&mut lab.lab(word, &[host, other])).success();
@@ -220,4 +220,175 @@ fn subnets_behind_hosts_are_reached_by_either_family() {
             "{refused:?}"
         );
     }
+}
+
+fn sh(lab: &Lab, place: &str, script: &str) -> String {
+    lab.ok(place, &["sh", "-ec", script])
+}
+
+/// Waits until new connections from a place are seen as coming from an address.
+#[track_caller]
+pub(crate) fn seen_as(lab: &Lab, from: &str, (to, port): (&str, &str), address: &str) {
+    eventually(&format!("{to} sees {from} as {address}"), SOON, || {
+        let knocking = lab.helper(from, &["world-knock", to, port]);
+        let first = knocking.line();
+        ensure(first.ends_with(&format!(" {address}")), first)
+    });
+}
+
+/// Gives hosts a second link, `side0`, to the world's subnet 10.9.0.0/16. What belongs on it passes no other.
+fn second_link(lab: &Lab, hosts: &[u8]) {
+    let edge = "add table ip edge; add chain ip edge in { type filter hook prerouting priority 0; }
+        add rule ip edge in iifname eth0 ip saddr 10.9.0.0/16 drop; add rule ip edge in iifname eth0 ip daddr 10.9.0.0/16 drop";
+    let link = "ip link add side0 up type vxlan id 9 dstport 4789";
+    sh(
+        lab,
+        "host4",
+        &format!("{link} local 198.18.0.4; ip addr add 10.9.0.254/16 dev side0; nft '{edge}'"),
+    );
+    for n in hosts {
+        sh(
+            lab,
+            &format!("host{n}"),
+            &format!("{link} remote 198.18.0.4; ip addr add 10.9.0.{n}/16 dev side0"),
+        );
+    }
+}
+
+#[test]
+fn a_host_carries_only_while_packets_would_leave_it_the_right_way() {
+    if !possible() {
+        return;
+    }
+    let (lab, _world) = lab("gateway-able", &[]);
+    second_link(&lab, &[1, 2]);
+    sh(
+        &lab,
+        "host3",
+        "weft attach netns:c3; weft gateway add office --to 10.9.0.0/16 --host host1,host2",
+    );
+    let office = ("10.9.0.254", PORT);
+    seen_as(&lab, "c3", office, "10.9.0.1");
+    sh(&lab, "host1", "ip link set side0 down");
+    seen_as(&lab, "c3", office, "10.9.0.2");
+    let says = |what: &str| {
+        eventually(what, SOON, || {
+            let listed = sh(&lab, "host3", "weft gateway list");
+            ensure(listed.contains(what), listed)
+        });
+    };
+    says("host1 cannot carry it: only its default route");
+    sh(&lab, "host2", "ip link set side0 down");
+    carried_by(&lab, "host3", "host1");
+    assert_eq!(sh(&lab, "host3", "weft gateway list").lines().count(), 1);
+    sh(
+        &lab,
+        "host3",
+        "weft gateway add office --to 10.9.0.0/16 --host host1,host2 --interface side0",
+    );
+    says("would leave by eth0, and not by side0");
+
+    // The route is in another table, as those of VPNs are.
+    let vpn = "ip route add 203.0.113.0/24 via 198.18.0.4 table 52; ip rule add lookup 52; ip route del default";
+    sh(&lab, "host1", vpn);
+    sh(
+        &lab,
+        "host3",
+        "weft gateway add office --to 203.0.113.0/24 --host host1,host2",
+    );
+    seen_as(&lab, "c3", (WORLD, PORT), "198.18.0.1");
+    let knocking = lab.helper("c3", &["world-knock", WORLD, PORT]);
+    knocking.line();
+    let mut knocks = vec![knocking.line()];
+    run(&mut lab.lab("cut", &["host1", "host4"])).success();
+    seen_as(&lab, "c3", (WORLD, PORT), "198.18.0.2");
+    says("the next hop to 203.0.113.0/24, 198.18.0.4, does not answer");
+    thread::sleep(Duration::from_secs(1));
+    knocks.extend(knocking.end());
+    println!(
+        "new connections failed for {:?} when the next hop was gone",
+        outcome(&knocks).1
+    );
+}
+
+#[test]
+fn an_address_is_taken_only_if_it_is_free_and_leaves_as_the_host_does_from_it() {
+    if !possible() {
+        return;
+    }
+    let (lab, _world) = lab("gateway-address", &[]);
+    second_link(&lab, &[1, 2]);
+    for host in ["host1", "host2"] {
+        sh(
+            &lab,
+            host,
+            "ip route add default via 10.9.0.254 table 100; ip rule add from 10.9.0.0/16 lookup 100",
+        );
+    }
+    let add = "weft gateway add out --for all --host host1,host2 --address";
+    sh(
+        &lab,
+        "host3",
+        &format!("weft attach netns:c3; {add} 10.9.0.77"),
+    );
+    seen_as(&lab, "c3", (WORLD, PORT), "10.9.0.77");
+
+    sh(&lab, "host3", &format!("{add} 10.9.0.254"));
+    eventually("both hosts refuse the router's address", SOON * 2, || {
+        for host in ["host1", "host2"] {
+            assert!(!sh(&lab, host, "ip addr").contains("10.9.0.254"));
+        }
+        let listed = sh(&lab, "host3", "weft gateway list");
+        ensure(
+            listed
+                .matches("another machine answers for 10.9.0.254 on side0")
+                .count()
+                == 2,
+            listed,
+        )
+    });
+    sh(&lab, "host3", &format!("{add} 10.9.0.78"));
+    seen_as(&lab, "c3", (WORLD, PORT), "10.9.0.78");
+    assert!(!sh(&lab, "host1", "weft reset >&2; ip rule").contains("iif weft"));
+}
+
+#[test]
+fn a_container_of_an_exposed_host_keeps_its_published_port_and_hides_its_address() {
+    if !possible() {
+        return;
+    }
+    let (lab, _world) = lab("gateway-exposed", &[]);
+    let exposed = r#"{"cniVersion": "1.0.0", "name": "weft", "type": "weft-cni", "isDefaultGateway": true, "ipMasq": true}"#;
+    let attach = format!(
+        "weft setup cni --bin-dir /run/bin --conf-dir /run/conf >&2; [ ! -d /proc/sys/net/bridge ] || sysctl -qw net.bridge.bridge-nf-call-iptables=1
+        echo '{exposed}' | CNI_COMMAND=ADD CNI_CONTAINERID=c3 CNI_NETNS=/run/netns/c3 CNI_IFNAME=eth0 CNI_PATH=/run/bin /run/bin/weft-cni"
+    );
+    let result: serde_json::Value = serde_json::from_str(&sh(&lab, "host3", &attach)).unwrap();
+    let own = result["ips"][0]["address"]
+        .as_str()
+        .unwrap()
+        .split('/')
+        .next()
+        .unwrap();
+    let port = format!(
+        "add chain ip own in {{ type nat hook prerouting priority -100; }}; add rule ip own in tcp dport 8080 dnat to {own}:{PORT}"
+    );
+    sh(&lab, "host3", &format!("nft 'add table ip own; {port}'"));
+    let count = "add chain ip own in { type filter hook prerouting priority -400; }; add rule ip own in ip saddr 10.32.0.0/12 counter";
+    sh(&lab, "host4", &format!("nft 'add table ip own; {count}'"));
+    let _server = lab.helper("c3", &["world-serve", PORT]);
+    // A segment that no connection has is not translated.
+    let stray = format!("nft 'add table ip own; add chain ip own out {{ type filter hook output priority 0; }}; add rule ip own out tcp dport 9 tcp flags set fin'
+        timeout 0.3 bash -c ': </dev/tcp/{WORLD}/9' || true");
+    seen_as(&lab, "c3", (WORLD, PORT), "198.18.0.3");
+    sh(&lab, "c3", &stray);
+    sh(
+        &lab,
+        "host3",
+        &format!("weft gateway add out --for all --host host1 --address {OUTER}"),
+    );
+    seen_as(&lab, "c3", (WORLD, PORT), OUTER);
+    seen_as(&lab, "host4", ("198.18.0.3", "8080"), "198.18.0.4");
+    sh(&lab, "c3", &stray);
+    assert!(sh(&lab, "host4", "nft list chain ip own in").contains("packets 0"));
 }

@@ -26,7 +26,9 @@ use weft_linux::Netlink;
 use weft_linux::fdb::{fdb_dump_extern, fdb_replace};
 use weft_wire::MacAddr;
 
-use super::{api_server, callers, flood, idle, machine, member, ports, probes, services, steady};
+use super::{
+    api_server, callers, flood, idle, machine, member, mirror, ports, probes, services, steady,
+};
 
 /// The environment variable that holds the task.
 pub(crate) const TASK: &str = "NETNS_TASK";
@@ -119,6 +121,7 @@ fn perform(task: &[&str]) {
         ["world-serve", port] => callers::serve(port.parse().unwrap()),
         ["world-knock", to, port] => callers::knock(to, port),
         ["world-stay", to, port] => callers::stay(to, port),
+        ["mirror", what @ ..] => mirror::perform(what),
         ["service-serve"] => services::serve(),
         ["service-stay", to] => services::stay(to),
         ["service-ask", to] => services::ask(to),

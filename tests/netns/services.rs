@@ -122,7 +122,7 @@ pub(crate) fn ask(to: &str) {
 }
 
 /// What became of so many connections from a place.
-fn calls(lab: &Lab, from: &str, to: &str, count: usize) -> BTreeSet<String> {
+pub(crate) fn calls(lab: &Lab, from: &str, to: &str, count: usize) -> BTreeSet<String> {
     let count = count.to_string();
     let answers = lab.task(from, &["service-call", to, &count]);
     answers.into_iter().collect()
@@ -130,7 +130,7 @@ fn calls(lab: &Lab, from: &str, to: &str, count: usize) -> BTreeSet<String> {
 
 /// Waits until many connections from a place have no other outcomes than these, and tells how long it took.
 #[track_caller]
-fn come_to(lab: &Lab, what: &str, from: &str, to: &str, expected: &[String]) {
+pub(crate) fn come_to(lab: &Lab, what: &str, from: &str, to: &str, expected: &[String]) {
     let begin = Instant::now();
     eventually(what, SOON, || {
         let seen = calls(lab, from, to, 30);
@@ -155,7 +155,7 @@ fn client_of_each(lab: &Lab, task: &[&str]) -> BTreeMap<String, Helper> {
     panic!("all are served by {:?}", clients.keys());
 }
 
-fn attach(lab: &Lab, host: &str, container: &str, labels: &[&str]) -> String {
+pub(crate) fn attach(lab: &Lab, host: &str, container: &str, labels: &[&str]) -> String {
     let target = format!("netns:{container}");
     let labels: Vec<String> = labels
         .iter()

@@ -40,6 +40,8 @@ mod idle;
 mod machine;
 #[path = "../netns/member.rs"]
 mod member;
+#[path = "../netns/mirror.rs"]
+mod mirror;
 mod names;
 mod policies;
 #[path = "../netns/ports.rs"]

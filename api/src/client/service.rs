@@ -3,7 +3,10 @@
 use hyper::Method;
 
 use super::{Called, Client, NOTHING, unless_older};
-use crate::service::{Service, ServiceInfo, Services};
+use crate::service::{
+    Definition, HealthSet, Service, ServiceInfo, ServiceStatus, ServiceStatuses, Services,
+    SetHealth,
+};
 use crate::{ContainerId, routes};
 
 impl Client {
@@ -15,6 +18,21 @@ impl Client {
     /// Creates or replaces a service on all hosts. Waits indefinitely for an address.
     pub async fn apply_service(&self, service: &Service) -> Called<ServiceInfo> {
         self.ask_peers(Method::PUT, routes::SERVICES, service).await
+    }
+
+    /// As [`Self::services`], with what they publish.
+    pub async fn service_statuses(&self) -> Called<ServiceStatuses> {
+        self.get(routes::SERVICES).await
+    }
+
+    /// As [`Self::apply_service`], with what it publishes.
+    pub async fn define_service(&self, service: &Definition) -> Called<ServiceStatus> {
+        self.ask_peers(Method::PUT, routes::SERVICES, service).await
+    }
+
+    /// Drains a local container or ends that, and waits for the other hosts.
+    pub async fn set_health(&self, request: &SetHealth) -> Called<HealthSet> {
+        self.ask_peers(Method::PUT, routes::BACKEND, request).await
     }
 
     /// Waits up to a few seconds until a local container can reach services. Does not wait if the router does not

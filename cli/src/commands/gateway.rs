@@ -58,8 +58,8 @@ pub struct AddGatewayArgs {
     /// Source address of connections; no host may have it [default: that of the host that carries the gateway]
     #[arg(long, value_name = "IP", value_parser = address)]
     pub address: Option<IpAddr>,
-    /// Interface that gets this address [default: the one that is in its subnet]
-    #[arg(long, value_name = "NAME", requires = "address")]
+    /// Interface that gets this address [default: the one in its subnet]; without one, the only interface to leave by
+    #[arg(long, value_name = "NAME")]
     pub interface: Option<Ifname>,
     /// Host that may carry it, the preferred one first; can be repeated [default: any host in the subnet of --address]
     #[arg(long = "host", value_name = "HOST", value_delimiter = ',')]

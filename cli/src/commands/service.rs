@@ -1,8 +1,12 @@
 //! `weft service`: names and addresses that stand for several containers.
 
+use std::net::IpAddr;
+
+use anyhow::ensure;
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
-use weft_api::service::{Port, Service, ServiceInfo};
+use weft_api::service::{DRAINED, Definition, Port, Publication, Service, ServiceStatus};
+use weft_engines::attach::health::set_health;
 
 use crate::caller::{Caller, Done};
 use crate::commands::missed::Missed;
@@ -12,11 +16,14 @@ use crate::output::{count, joined, table_with_trouble};
 /// Give all containers with a label one name and one address, on all hosts
 ///
 /// Each connection goes to one of them, chosen at random in the client's kernel. It sees the client's address.
+/// Containers can also declare their service, by the labels weft.service=NAME and weft.service.ports=PORTS.
 #[derive(Debug, Clone, Subcommand)]
 #[command(after_help = "\
 Examples:
   weft service add web --port 80:8080 --label app=web   http://web is port 8080 of one of them
   weft service add dns --port 53/udp --label app=dns
+  weft service add web --port 80 --label app=web --publish 8080:80   and port 8080 of every host
+  weft service drain web1                               no new connections for this container
   weft service list                                     who serves, and what is wrong")]
 pub enum ServiceCommand {
     /// Add a service, or replace the one of the same name
@@ -28,6 +35,16 @@ pub enum ServiceCommand {
         /// Their names
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
+    },
+    /// Give a container of this host no new connections; returns when all hosts have followed
+    Drain {
+        /// A Docker name or id, pid:N, netns:NAME, or its name or address in the network
+        container: String,
+    },
+    /// Undo `drain`
+    Undrain {
+        /// As for `drain`
+        container: String,
     },
 }
 
@@ -43,9 +60,28 @@ pub struct AddServiceArgs {
     /// Label of the containers that serve; can be repeated, and a container needs all of them
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label, required = true)]
     pub labels: Vec<(String, String)>,
-    /// Its address in the network, such as 10.32.0.9/12; one of each family at most [default: free ones]
-    #[arg(long = "address", value_name = "CIDR")]
+    /// Its address in the network, such as 10.32.0.9/12, or net:SUBNET for a free one there; one of each family at most [default: free ones]
+    #[arg(long = "address", value_name = "CIDR", value_parser = address)]
     pub addresses: Vec<Cidr>,
+    /// Port at which clients outside the network reach the hosts, and the service's port if that is another; can be repeated
+    #[arg(long, value_name = "OUTER[:PORT][/udp]")]
+    pub publish: Vec<Port>,
+    /// Host that publishes; can be repeated, with --publish-address in order of preference [default: all]
+    #[arg(long, value_name = "HOST", value_delimiter = ',', requires = "publish")]
+    pub publish_host: Vec<String>,
+    /// Publish on this free address of the hosts' LAN, which one of them has at a time, and not on their own
+    #[arg(long, value_name = "IP", requires = "publish")]
+    pub publish_address: Option<IpAddr>,
+    /// Interface for that address [default: the one in its subnet]
+    #[arg(long, value_name = "NAME", requires = "publish_address")]
+    pub publish_interface: Option<String>,
+}
+
+fn address(text: &str) -> Result<Cidr, <Cidr as std::str::FromStr>::Err> {
+    match text.strip_prefix("net:") {
+        Some(subnet) => subnet.parse().map(Cidr::subnet),
+        None => text.parse(),
+    }
 }
 
 pub(super) async fn run(caller: &mut Caller, what: ServiceCommand) -> Done {
@@ -57,12 +93,21 @@ pub(super) async fn run(caller: &mut Caller, what: ServiceCommand) -> Done {
                 labels: labels(args.labels)?,
                 addresses: args.addresses,
             };
-            let added = caller.client.apply_service(&service).await?;
+            let publish = (!args.publish.is_empty()).then_some(Publication {
+                ports: args.publish,
+                hosts: args.publish_host,
+                address: args.publish_address,
+                interface: args.publish_interface,
+            });
+            let added = caller
+                .client
+                .define_service(&Definition { service, publish })
+                .await?;
             Missed::note(caller, "services").await;
             caller.show(&[added], |added| list(added))
         }
         ServiceCommand::List => {
-            let found = caller.client.services().await?;
+            let found = caller.client.service_statuses().await?;
             caller.show(&found.services, |all| list(all))
         }
         ServiceCommand::Remove { names } => {
@@ -72,15 +117,33 @@ pub(super) async fn run(caller: &mut Caller, what: ServiceCommand) -> Done {
             Missed::note(caller, "services").await;
             Ok(())
         }
+        ServiceCommand::Drain { container } => drain(caller, &container, Some(DRAINED)).await,
+        ServiceCommand::Undrain { container } => drain(caller, &container, None).await,
     }
 }
 
-fn list(services: &[ServiceInfo]) -> String {
-    table_with_trouble(services, row, |info| &info.trouble)
+async fn drain(caller: &mut Caller, container: &str, health: Option<&str>) -> Done {
+    let set = set_health(&caller.client, container, health).await?;
+    if set.services.is_empty() {
+        caller
+            .output
+            .note(&format!("no service selects {container}"));
+    }
+    ensure!(
+        set.behind.is_empty(),
+        "these hosts have not followed yet: {}; `weft check` looks at them",
+        set.behind.join(", ")
+    );
+    Missed::note(caller, "services").await;
+    Ok(())
 }
 
-fn row(info: &ServiceInfo) -> Vec<String> {
-    let service = &info.service;
+fn list(services: &[ServiceStatus]) -> String {
+    table_with_trouble(services, row, |status| &status.info.trouble)
+}
+
+fn row(status: &ServiceStatus) -> Vec<String> {
+    let (info, service) = (&status.info, &status.info.service);
     let addresses = service.addresses.iter().map(|cidr| cidr.addr());
     let labels = service.labels.iter().map(|(k, v)| format!("{k}={v}"));
     // A container has one address of each family.
@@ -91,13 +154,24 @@ fn row(info: &ServiceInfo) -> Vec<String> {
             .count()
     };
     let containers = count(of_family(true).max(of_family(false)), "container");
-    vec![
+    let published = status.publish.as_ref().map(|publish| {
+        let place = match (publish.address, &status.carrier) {
+            (Some(addr), Some(carrier)) => format!("{addr}, carried by {}", carrier.nickname),
+            (Some(addr), None) => addr.to_string(),
+            (None, _) if publish.hosts.is_empty() => "every host".to_owned(),
+            (None, _) => publish.hosts.join(","),
+        };
+        format!("published as {} on {place}", joined(&publish.ports, " "))
+    });
+    let mut row = vec![
         service.name.clone(),
         joined(addresses, " "),
         joined(&service.ports, " "),
         joined(labels, " "),
         containers,
-    ]
+    ];
+    row.extend(published.or_else(|| status.declared.then(|| "declared".to_owned())));
+    row
 }
 
 #[cfg(test)]
@@ -115,7 +189,7 @@ mod tests {
         let info = json!([{
             "service": service, "since": 1, "backends": ["10.32.0.1", "fd57::1"], "trouble": ["it is slow"],
         }]);
-        let infos: Vec<ServiceInfo> = serde_json::from_value(info).unwrap();
+        let infos: Vec<ServiceStatus> = serde_json::from_value(info).unwrap();
         assert_eq!(
             list(&infos),
             "web  10.32.0.9 fd57::9  80:8080/tcp  app=web  1 container\n  it is slow\n"

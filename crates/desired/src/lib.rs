@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod changed;
+pub mod flows;
 pub mod gateway;
 pub mod nft;
 mod parts;
@@ -23,6 +24,7 @@ pub mod tables;
 use std::ops::Deref;
 use std::sync::Arc;
 
+pub use flows::HostFlows;
 pub use gateway::GatewayRules;
 pub use parts::{
     ContainerPort, Containers, FastDatapath, GatewayInstance, HostFilter, LinkNames, Links,
@@ -69,6 +71,8 @@ pub struct Desired {
     pub gateway_rules: Versioned<GatewayRules>,
     /// The addresses of those gateways.
     pub gateways: Versioned<Vec<GatewayInstance>>,
+    /// What the host's tracked flows are compared with.
+    pub flows: Versioned<HostFlows>,
     /// Interfaces, routes and tables in containers.
     pub containers: Versioned<Containers>,
     /// weft's address ranges, which no route of the host should overlap.
@@ -86,13 +90,14 @@ pub enum Part {
     Services,
     GatewayRules,
     Gateways,
+    Flows,
     Containers,
     Ranges,
 }
 
 impl Part {
     /// All parts.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Links,
         Self::Filter,
         Self::FastDatapath,
@@ -100,6 +105,7 @@ impl Part {
         Self::Services,
         Self::GatewayRules,
         Self::Gateways,
+        Self::Flows,
         Self::Containers,
         Self::Ranges,
     ];
@@ -116,6 +122,7 @@ impl Desired {
             Part::Services => self.services.version,
             Part::GatewayRules => self.gateway_rules.version,
             Part::Gateways => self.gateways.version,
+            Part::Flows => self.flows.version,
             Part::Containers => self.containers.version,
             Part::Ranges => self.ranges.version,
         }

@@ -27,6 +27,9 @@ pub use diff::{Change, diff};
 pub use rule::{Field, Ip, Map, Rule, Source, Step, Test, Verdict, protocol};
 pub use set::{Data, Dynamic, Element, Key, Set, Type, Value};
 
+/// `RTN_LOCAL`: what [`Field::SaddrType`] and [`Field::DaddrType`] are for the host's own addresses.
+pub const LOCAL: u32 = 2;
+
 /// The name of a chain or a set.
 pub type Name = Arc<str>;
 
@@ -140,6 +143,11 @@ impl Chain {
         Self::new(rules).hooked(ChainType::Nat, hook, priority)
     }
 
+    /// A base chain after which a packet that this host sends is routed again, if its mark has changed.
+    pub fn route(priority: i32, rules: impl IntoIterator<Item = Rule>) -> Self {
+        Self::new(rules).hooked(ChainType::Route, Hook::Output, priority)
+    }
+
     fn hooked(mut self, kind: ChainType, hook: Hook, priority: i32) -> Self {
         self.base = Some(Base {
             kind,
@@ -168,6 +176,8 @@ pub enum ChainType {
     Filter,
     /// Translate addresses.
     Nat,
+    /// Change the route.
+    Route,
 }
 
 /// A place on a packet's path, with the number that all families give it.

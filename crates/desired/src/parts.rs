@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use weft_api::Cidr;
-use weft_wire::{MacAddr, NetworkKey};
+use weft_wire::{MacAddr, Network, NetworkKey};
 
 use crate::gateway::Gateway;
 use crate::service::ServiceRules;
@@ -63,6 +63,10 @@ pub struct GatewayInstance {
     pub is_active: bool,
     /// Whether to announce the addresses to neighbours, because another host has or had them.
     pub announces: bool,
+    /// Whether to ask the LAN for the outer address before taking it. Not after a host that may still answer for it.
+    pub probes: bool,
+    /// The containers that leave by the outer address, while it is active.
+    pub users: Vec<IpAddr>,
 }
 
 /// This host's containers.
@@ -70,7 +74,7 @@ pub struct GatewayInstance {
 pub struct Containers {
     /// Their interfaces, by the names of the host's ends. One that is deleted while it is listed here is made again.
     pub ports: BTreeMap<String, ContainerPort>,
-    /// The services, for the containers of the default network; `None` if there never was one, so that none has a table.
+    /// The services, for the containers of all networks; `None` if there never was one, so that none has a table.
     /// A new container has its table when the part is applied; a change that takes seconds may reach the others later.
     pub services: Option<ServiceRules>,
 }
@@ -78,8 +82,8 @@ pub struct Containers {
 /// An interface of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerPort {
-    /// Its network.
-    pub network: NetworkKey,
+    /// Its network, unless that is down.
+    pub network: Option<Network>,
     /// Its MAC, which the bridge ties to the port.
     pub mac: MacAddr,
     /// The subnets that it reaches through gateways, each with the gateway's address; `None` if there never was a gateway.

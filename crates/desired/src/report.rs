@@ -88,6 +88,14 @@ pub struct OtherLink {
 pub struct GatewayStatus {
     /// Why this host cannot carry it, if so.
     pub trouble: Option<String>,
-    /// Whether the host has its address in the network.
+    /// Whether the host has its addresses.
     pub has_address: bool,
+}
+
+/// The troubles that other hosts act on. Earlier releases take each for a reason not to carry a gateway.
+impl GatewayStatus {
+    /// The host can carry it, but any host with a route of its own to the destination is preferred.
+    pub const LAST_RESORT: &str = "only its default route leads to the destination";
+    /// How the trouble begins of a host that has found the outer address in use.
+    pub const IN_USE: &str = "another machine answers for";
 }

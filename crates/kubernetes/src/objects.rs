@@ -30,6 +30,9 @@ pub struct Metadata {
     pub resource_version: String,
     /// When it was made, such as `2026-01-31T12:00:00Z`.
     pub creation_timestamp: Option<String>,
+    /// Set once it is being deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deletion_timestamp: Option<String>,
     /// What selectors match.
     pub labels: BTreeMap<String, String>,
     /// Its annotations.

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //!   from an address at another interface     the container's own routes: answers leave by where questions came in
+//!   marked as a reply                        likewise, if the own default route leads over weft's interface
 //!   where an own route leads, but a default one     there
 //!   else                                     by way of a gateway, if one leads there
 //!   else                                     by the container's own default route
@@ -12,15 +13,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use nix::errno::Errno;
 use rtnetlink::packet_route::route::RouteMessage;
-use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use thiserror::Error;
 use weft_api::Cidr;
+use weft_desired::gateway::replies;
 
-use crate::addresses::{MAIN, Route, destination_of, is_in, table_of};
-use crate::netlink::{NetlinkResultExt, attribute};
+use crate::addresses::{MAIN, Route, destination_of, is_in, link_of, table_of};
 use crate::netns::{EnterError, NetNs, with_netlink};
+use crate::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError};
 
 /// Subnets, each with its gateway's address in the network.
@@ -45,34 +45,41 @@ pub enum RoutesError {
 /// # Errors
 /// [`RoutesError`]; some may be there then.
 pub async fn set(ns: &NetNs, routes: Routes) -> Result<(), RoutesError> {
-    with_netlink(ns, async move |_, there| replace(&there, &routes).await).await?
+    with_netlink(ns, async move |_, there| {
+        replace(&there, &routes).await.map(drop)
+    })
+    .await?
 }
 
-/// As [`set`], in the namespace of a socket.
-pub(crate) async fn replace(there: &Netlink, routes: &Routes) -> Result<(), RoutesError> {
+/// As [`set`], in the namespace of a socket. Returns whether the container needs the table of [`replies`].
+pub(crate) async fn replace(there: &Netlink, routes: &Routes) -> Result<bool, RoutesError> {
+    let mut rules = BTreeSet::new();
     for is_ipv4 in [true, false] {
         let of_family: Vec<_> = routes
             .iter()
             .filter(|(_, via)| via.is_ipv4() == is_ipv4)
             .map(|(to, via)| ((to.addr(), to.prefix()), *via))
             .collect();
-        set_family(there, is_ipv4, &of_family).await?;
+        rules.extend(set_family(there, is_ipv4, &of_family).await?);
     }
-    Ok(())
+    let needs_marks = rules.iter().any(|rule| rule.mark.is_some());
+    routing_rules::replace(there, PRIORITY..=PRIORITY + 2, rules).await?;
+    Ok(needs_marks)
 }
 
-/// Replaces the routes of one address family in a container.
+/// Replaces the routes of one address family in a container, and returns the rules that they need.
 async fn set_family(
     there: &Netlink,
     is_ipv4: bool,
     routes: &[((IpAddr, u8), IpAddr)],
-) -> Result<(), RoutesError> {
-    let mut before = match there.all_routes(is_ipv4).await {
+) -> Result<Vec<Rule>, RoutesError> {
+    let all = match there.all_routes(is_ipv4).await {
         // Without IPv6 there are no routes of it.
         Err(_) if !is_ipv4 => Vec::new(),
         routes => routes?,
     };
-    before.retain(|route| table_of(route) == TABLE);
+    let (before, own): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|route| table_of(route) == TABLE);
     let addresses = there.addresses_by_link().await?;
     let mut links = BTreeSet::new();
     for (subnet, via) in routes {
@@ -92,99 +99,40 @@ async fn set_family(
     for route in before.into_iter().filter(|route| !stays(route)) {
         there.del_route(route).await?;
     }
-    let others = addresses
-        .iter()
-        .filter(|(index, (addr, _))| !links.contains(index) && !addr.is_loopback());
-    let others = others.map(|(_, (addr, _))| *addr);
-    let others = others.filter(|addr| addr.is_ipv4() == is_ipv4);
-    let mut desired = BTreeSet::new();
-    if !routes.is_empty() {
-        desired.extend(others.map(Rule::OwnFrom).chain([Rule::Own, Rule::Gateways]));
+    if routes.is_empty() {
+        return Ok(Vec::new());
     }
-    Ok(set_rules(there, is_ipv4, desired).await?)
-}
-
-/// Replaces our routing rules of one address family.
-async fn set_rules(
-    there: &Netlink,
-    is_ipv4: bool,
-    desired: BTreeSet<Rule>,
-) -> Result<(), NetlinkError> {
-    let mut missing = desired;
-    for rule in there.routing_rules(is_ipv4).await? {
-        match Rule::read(&rule) {
-            Some(known) if missing.remove(&known) => {}
-            Some(_) => there.del_rule(rule).await?,
-            None => {}
-        }
+    let rule = |priority, table| Rule {
+        priority,
+        is_ipv4,
+        table,
+        ..Rule::default()
+    };
+    let others = addresses.iter().filter(|(index, (addr, _))| {
+        !links.contains(index) && !addr.is_loopback() && addr.is_ipv4() == is_ipv4
+    });
+    let mut rules: Vec<Rule> = others
+        .map(|(_, (addr, _))| Rule {
+            from: Some(*addr),
+            ..rule(PRIORITY, MAIN)
+        })
+        .collect();
+    if own.iter().any(|route| {
+        destination_of(route).1 == 0 && link_of(route).is_some_and(|link| links.contains(&link))
+    }) {
+        rules.push(Rule {
+            mark: Some(replies::MARK),
+            ..rule(PRIORITY, MAIN)
+        });
     }
-    for rule in missing {
-        let mut request = there.handle().rule().add();
-        request = request
-            .action(RuleAction::ToTable)
-            .table_id(rule.table())
-            .priority(rule.priority());
-        let request = if is_ipv4 {
-            rule.finish(request.v4()).execute().await
-        } else {
-            rule.finish(request.v6()).execute().await
-        };
-        request.to_unless(Errno::EEXIST, || "add a routing rule".to_owned())?;
-    }
-    Ok(())
-}
-
-/// The routing rules, in order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Rule {
-    /// What is sent from this address goes by the container's own routes.
-    OwnFrom(IpAddr),
-    /// So does everything else, but for its default route.
-    Own,
-    /// Then come the routes by way of gateways.
-    Gateways,
-}
-
-impl Rule {
-    fn priority(self) -> u32 {
-        match self {
-            Self::OwnFrom(_) => PRIORITY,
-            Self::Own => PRIORITY + 1,
-            Self::Gateways => PRIORITY + 2,
-        }
-    }
-
-    fn table(self) -> u32 {
-        match self {
-            Self::OwnFrom(_) | Self::Own => MAIN,
-            Self::Gateways => TABLE,
-        }
-    }
-
-    /// A rule of ours.
-    fn read(rule: &RuleMessage) -> Option<Self> {
-        let source = attribute!(rule.attributes, RuleAttribute::Source(addr) => *addr);
-        let priority = attribute!(rule.attributes, RuleAttribute::Priority(priority) => *priority);
-        match (priority?, source) {
-            (PRIORITY, Some(source)) => Some(Self::OwnFrom(source)),
-            (priority, None) if priority == PRIORITY + 1 => Some(Self::Own),
-            (priority, None) if priority == PRIORITY + 2 => Some(Self::Gateways),
-            _ => None,
-        }
-    }
-
-    fn finish<T>(self, mut request: rtnetlink::RuleAddRequest<T>) -> rtnetlink::RuleAddRequest<T> {
-        let message = request.message_mut();
-        match self {
-            Self::OwnFrom(addr) => {
-                message.header.src_len = if addr.is_ipv4() { 32 } else { 128 };
-                message.attributes.push(RuleAttribute::Source(addr));
-            }
-            Self::Own => message.attributes.push(RuleAttribute::SuppressPrefixLen(0)),
-            Self::Gateways => {}
-        }
-        request
-    }
+    rules.extend([
+        Rule {
+            skips_default: true,
+            ..rule(PRIORITY + 1, MAIN)
+        },
+        rule(PRIORITY + 2, TABLE),
+    ]);
+    Ok(rules)
 }
 
 /// The routing table, and the first rule's priority: weft's port number, which makes it recognisable in `ip rule`.

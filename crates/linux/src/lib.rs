@@ -62,6 +62,7 @@ pub mod priority;
 pub mod process;
 pub mod reconcile;
 pub mod resolver_address;
+mod routing_rules;
 pub mod sandbox;
 pub mod survey;
 pub mod tap;

@@ -12,6 +12,7 @@
 //! The numbers of attributes and flags are those of `linux/netfilter/nf_tables.h`, without the prefix `NFTA_` or `NFT_`.
 
 mod batch;
+pub(crate) mod conntrack;
 mod error;
 pub(crate) mod foreign;
 mod listing;
@@ -25,7 +26,6 @@ mod writer;
 use weft_desired::nft::{Element, TableId};
 
 pub use error::Error;
-use message::Messages;
 use socket::Socket;
 pub use writer::{Batches, Synced, TableWriter};
 
@@ -60,21 +60,6 @@ pub fn elements(table: TableId, set: &str) -> Result<Vec<Element>, Error> {
     }
     let listed = Socket::open().and_then(|socket| listing::elements(&socket, table, set));
     listed.map_err(|errno| Error::unreadable(table, errno))
-}
-
-/// Deletes the tracked flows with this mark, so that their next packets are evaluated as new.
-pub fn forget_flows(mark: u32) {
-    /// `IPCTNL_MSG_CT_DELETE` of `NFNL_SUBSYS_CTNETLINK`.
-    const DELETE_FLOWS: u16 = (1 << 8) | 2;
-    const CTA_MARK: u16 = 8;
-    const CTA_MARK_MASK: u16 = 21;
-
-    let mut request = Messages::default();
-    request.message(DELETE_FLOWS, message::ACK, 0, |out| {
-        out.number(CTA_MARK, mark).number(CTA_MARK_MASK, u32::MAX);
-    });
-    // Where the kernel tracks no connections there is none to forget.
-    let _ = Socket::open().and_then(|socket| socket.ask(&request));
 }
 
 #[cfg(test)]

@@ -16,3 +16,24 @@ pub fn stat_field<T: FromStr>(stat: &str, number: usize) -> Option<T> {
     let mut fields = after_name.split_ascii_whitespace();
     fields.nth(number.checked_sub(3)?)?.parse().ok()
 }
+
+/// The number of a signal that is written as engines take it, such as `3`, `QUIT`, `SIGQUIT` or `SIGRTMIN+3`.
+pub fn signal_number(text: &str) -> Option<i32> {
+    /// As the C library numbers it.
+    const RTMIN: i32 = 34;
+    let text = text.to_ascii_uppercase();
+    let name = text.strip_prefix("SIG").unwrap_or(&text);
+    let named = || {
+        format!("SIG{name}")
+            .parse::<nix::sys::signal::Signal>()
+            .ok()
+            .map(|signal| signal as i32)
+    };
+    let realtime = || {
+        name.strip_prefix("RTMIN+")?
+            .parse::<u8>()
+            .ok()
+            .map(|offset| RTMIN + i32::from(offset))
+    };
+    name.parse().ok().or_else(named).or_else(realtime)
+}

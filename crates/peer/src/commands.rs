@@ -1,10 +1,12 @@
 //! The commands that change a peer. Each either fails and has changed nothing, or returns a [`Pending`] result.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use tracing::{info, warn};
 use weft_api::policy::{FormerLabels, SetLabels};
 use weft_api::restart::Attachment;
+use weft_api::service::SetHealth;
 use weft_api::{Cidr, ContainerId, types as api};
 use weft_desired::Part;
 use weft_desired::gateway::Gateway;
@@ -20,7 +22,9 @@ use crate::objects::password::PasswordEdit;
 use crate::objects::{Edit, service};
 use crate::outbox::{Enforce, Save};
 use crate::state::UserState;
-use crate::{Answer, Failure, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways};
+use crate::{
+    Answer, Failure, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways, services,
+};
 
 type Outcome<T> = Result<Pending<T>, Failure>;
 
@@ -34,22 +38,31 @@ impl Peer {
     /// Refuses policies as [`Self::apply_policies`] would, and asks all hosts for the labels that they select by.
     pub fn try_policies(&mut self, policies: &[Policy], now: Now) -> Result<(), Failure> {
         self.objects.apply(policies, now)?;
+        self.ask_for_labels(label_keys(policies.iter()), now);
+        Ok(())
+    }
+
+    /// Has all hosts publish these labels of their containers, for a few seconds.
+    pub fn ask_for_labels(&mut self, keys: BTreeSet<&str>, now: Now) {
         self.containers
             .wanted
-            .ask(label_keys(policies.iter()), &mut self.mesh, now.instant);
+            .ask(keys, &mut self.mesh, now.instant);
         self.derived.stale.selectors = true;
-        Ok(())
     }
 
     /// Applies a gateway, whose address in the network has been allocated.
     pub fn apply_gateway(&mut self, gateway: Gateway, now: Now) -> Outcome<()> {
-        gateways::ensure_free_address(&gateway, &self.mesh)?;
+        gateways::ensure_free_address(&gateway, &self.objects, &self.mesh)?;
         self.apply(&[gateway], now)
     }
 
     /// Applies a service, whose addresses have been allocated.
     pub fn apply_service(&mut self, service: Service, now: Now) -> Outcome<()> {
-        service::ensure_own_address(&service, &self.objects)?;
+        service::ensure_own_address(&service, &self.derived.selectors.services)?;
+        service::ensure_own_ports(&service, &self.objects, self.config.mesh.port)?;
+        if let Some(floating) = services::floating(&service) {
+            gateways::ensure_free_address(&floating, &self.objects, &self.mesh)?;
+        }
         self.apply(&[service], now)
     }
 
@@ -72,6 +85,12 @@ impl Peer {
     /// Removes an object.
     pub fn remove(&mut self, kind: Kind, id: &str, now: Now) -> Outcome<()> {
         let edit = self.objects.remove(kind, id, now).map_err(|missing| {
+            if kind == Kind::Service && self.service(id).is_some() {
+                return Failure::bad(format!(
+                    "the service {id} is declared by the labels of its containers"
+                ))
+                .hint("it goes with the last of them");
+            }
             let canonical = Policy::canonical_id(id).filter(|_| kind == Kind::Policy);
             let mut of_cluster = self.cluster.policies().iter().map(|one| &one.policy.id);
             of_cluster
@@ -407,6 +426,44 @@ impl Peer {
                 },
             )
             .with(former))
+    }
+
+    /// Overrides what its engine says of a local container's health; returns its addresses.
+    pub fn set_health(&mut self, request: &SetHealth, now: Now) -> Outcome<Vec<IpAddr>> {
+        let addresses_of = |text: &String| match text.parse() {
+            Ok(addr) => vec![addr],
+            Err(_) => self
+                .parse_name(text)
+                .map(|name| self.mesh.names().lookup(&name))
+                .unwrap_or_default(),
+        };
+        let named: Vec<IpAddr> = request.container.iter().flat_map(addresses_of).collect();
+        let interfaces = self
+            .containers
+            .interfaces
+            .iter()
+            .filter(|one| one.addresses.iter().any(|addr| named.contains(addr)));
+        let found: Vec<_> = interfaces
+            .map(|one| (one.container.clone(), one.addresses.clone()))
+            .collect();
+        if found.is_empty() {
+            let error = format!(
+                "{} is not attached on this host",
+                request.container.join(" ")
+            );
+            return Err(Failure::missing(error)
+                .hint("run this on the container's host; `weft ps` lists those of this one"));
+        }
+        for (container, _) in &found {
+            self.containers
+                .set_health(container, request.health.as_ref(), now.instant);
+        }
+        Ok(self.reply(Save::Attempted, Enforce::No).with(
+            found
+                .into_iter()
+                .flat_map(|(_, addresses)| addresses)
+                .collect(),
+        ))
     }
 
     /// Sets a container's labels for a caller that does not wait.

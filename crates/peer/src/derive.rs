@@ -16,10 +16,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tracing::info;
+use weft_desired::gateway::Gateway;
 use weft_desired::policy::{Host, Interface};
 use weft_desired::{
-    ContainerPort, Containers, Exposed, FastDatapath, GatewayRules, HostFilter, Links, Part,
-    PolicyRules, ServiceRules, Subject,
+    ContainerPort, Containers, Exposed, FastDatapath, GatewayInstance, GatewayRules, HostFilter,
+    HostFlows, Links, Part, PolicyRules, ServiceRules, Subject,
 };
 use weft_dns::{Client, FixedNames};
 use weft_gossip::Kind;
@@ -40,6 +41,10 @@ const STARTUP_GRACE: Duration = Duration::from_secs(3);
 pub(crate) struct Derived {
     pub(crate) stale: Stale,
     pub(crate) selectors: Selectors,
+    /// The gateways, and the halves of gateways by which this host publishes services.
+    pub(crate) carried: Vec<Arc<Gateway>>,
+    /// Whether containers were attached before this run.
+    pub(crate) has_older_containers: bool,
     pub(crate) service_names: Arc<FixedNames>,
     /// The host's addresses on all its links.
     pub(crate) host_addresses: BTreeSet<IpAddr>,
@@ -63,6 +68,7 @@ pub(crate) struct Derived {
 #[derive(Debug, Default)]
 pub(crate) struct Stale {
     pub(crate) selectors: bool,
+    pub(crate) services: bool,
     pub(crate) gateways: bool,
     pub(crate) links: bool,
     pub(crate) rules: bool,
@@ -74,8 +80,10 @@ pub(crate) struct Stale {
 }
 
 impl Derived {
-    pub(crate) fn new(now: Instant) -> Self {
+    pub(crate) fn new(has_older_containers: bool, now: Instant) -> Self {
         Self {
+            carried: Vec::new(),
+            has_older_containers,
             stale: Stale {
                 fast_datapath: true,
                 ..Stale::default()
@@ -133,19 +141,38 @@ impl Peer {
             stale.selectors |= self.objects.take_change();
         }
         self.objects.publish(&mut self.mesh, at);
-        if stale.selectors {
-            have_names_changed |= self.derive_selectors();
-        }
         if self.networks.take_change() {
             self.follow_networks(now);
             (stale.links, stale.forwarding, stale.state) = (true, true, true);
         }
-        if self
-            .containers
-            .publish(&self.derived.selectors, stale.selectors, &mut self.mesh, at)
-        {
-            (stale.links, stale.clients, stale.state) = (true, true, true);
+        let rebuilt = self.containers.rebuild();
+        if !rebuilt.is_empty() {
+            (stale.services, stale.links, stale.clients, stale.state) = (true, true, true, true);
         }
+        let awaited_names = self.derived.awaits_names();
+        if self.derived.grace.take_if(|until| *until <= at).is_some() {
+            (stale.services, stale.rules) = (true, true);
+        }
+        if stale.selectors {
+            self.upkeep.reservations.follow(
+                self.objects.addresses().collect(),
+                &mut self.mesh.ipam,
+                at,
+            );
+        }
+        if stale.selectors || stale.services {
+            stale.selectors |= self.review_services(at);
+        }
+        if stale.selectors {
+            have_names_changed |= self.derive_selectors();
+        }
+        self.containers.publish(
+            rebuilt,
+            &self.derived.selectors,
+            stale.selectors,
+            &mut self.mesh,
+            at,
+        );
         if stale.selectors || stale.gateways {
             stale.links |= self.review_gateways(now);
         }
@@ -157,14 +184,13 @@ impl Peer {
             stale.forwarding = true;
             stale.rules |= self.have_routes_or_addresses_changed();
         }
-        let awaited_names = self.derived.awaits_names();
-        stale.rules |= self.derived.grace.take_if(|until| *until <= at).is_some();
+        stale.rules |= self.services.expire(at);
         let are_held = self.derived.held.values().any(Option::is_none)
             && (self.derived.grace.is_none() || !self.cluster.is_behind());
         stale.rules |= are_held && !std::mem::replace(&mut self.derived.has_caught_up, true);
         have_names_changed |= awaited_names != self.derived.awaits_names();
         if stale.rules || stale.links {
-            self.derive_rules();
+            self.derive_rules(at);
         }
         self.release_held(are_held, at);
         if stale.fast_datapath {
@@ -197,13 +223,14 @@ impl Peer {
         self.derived.selectors = Selectors {
             policies: self.objects.all().chain(of_cluster).collect(),
             gateways: self.objects.all().collect(),
-            services: self.objects.all().collect(),
+            services: self.all_services(),
         };
+        self.derived.carried = self.objects.all().chain(self.ways_in()).collect();
         let names = self
             .config
             .dns
             .as_ref()
-            .map(|dns| service::names(&self.objects, &dns.domain))
+            .map(|dns| service::names(&self.derived.selectors.services, &dns.domain))
             .unwrap_or_default();
         let before = std::mem::replace(&mut self.derived.service_names, Arc::new(names));
         before != self.derived.service_names
@@ -239,12 +266,9 @@ impl Peer {
         }
     }
 
-    /// Returns whether other gateways need rules here than before.
+    /// Returns whether other gateways need rules here than before, or are active.
     fn review_gateways(&mut self, now: Now) -> bool {
-        let (all, was_candidate) = (
-            &self.derived.selectors.gateways,
-            self.gateways.is_candidate(),
-        );
+        let (all, was_candidate) = (&self.derived.carried, self.gateways.is_candidate());
         self.gateways.review(
             all,
             &self.kernel,
@@ -252,11 +276,16 @@ impl Peer {
             &mut self.mesh,
             now,
         );
-        let desired = &mut self.kernel.desired;
-        desired
+        let instances = self
             .gateways
-            .set(self.gateways.instances(all, now.instant));
-        was_candidate != self.gateways.is_candidate()
+            .instances(all, || self.containers.all(), now.instant);
+        let desired = &mut self.kernel.desired;
+        let active =
+            |all: &[GatewayInstance]| all.iter().map(|one| one.is_active).collect::<Vec<_>>();
+        let has_moved = active(&instances) != active(&desired.gateways);
+        desired.gateways.set(instances);
+        has_moved
+            || was_candidate != self.gateways.is_candidate()
             || desired.gateway_rules.gateways != self.gateways.with_uplink(all)
     }
 
@@ -301,39 +330,58 @@ impl Peer {
             reached,
             ..
         } = &self.derived;
-        !selectors.policies.is_empty() && !registered.is_same(&self.mesh.macs().bindings().view())
-            || !selectors.services.is_empty()
-                && !self.mesh.router.routes().unicast.keys().eq(reached)
+        let has_services = !selectors.services.is_empty();
+        (has_services || !selectors.policies.is_empty())
+            && !registered.is_same(&self.mesh.macs().bindings().view())
+            || has_services && !self.mesh.router.routes().unicast.keys().eq(reached)
     }
 
-    fn derive_rules(&mut self) {
+    fn derive_rules(&mut self, now: Instant) {
         self.derived.registered = self.mesh.macs().bindings().view();
+        self.derived.reached = self.mesh.router.routes().unicast.keys().copied().collect();
         let (policies, gateway_rules) = (self.policy_rules(), self.gateway_rules());
-        let services = self
-            .objects
-            .ever_had(Kind::Service)
-            .then(|| self.service_rules());
-        if let Some(services) = &services {
-            self.derived.reached = self.mesh.router.routes().unicast.keys().copied().collect();
-            let of_host = if self.exposure.is_exposed() {
-                services.clone()
-            } else {
-                ServiceRules {
-                    is_complete: services.is_complete,
-                    ..ServiceRules::default()
-                }
-            };
-            self.kernel.desired.services.set(of_host);
+        let (had_services, had_gateways) = (
+            self.note_lost_hosts(now),
+            self.objects.ever_had(Kind::Gateway),
+        );
+        let services = self.service_rules();
+        let (of_host, ports) = (self.host_service_rules(&services), self.container_ports());
+        if had_gateways || self.objects.ever_had(Kind::Service) || self.exposure.is_exposed() {
+            let flows = self.host_flows(of_host.clone());
+            self.kernel.desired.flows.set(flows);
         }
-        let containers = Containers {
-            ports: self.container_ports(),
-            services,
-        };
         let desired = &mut self.kernel.desired;
         desired.policies.set(policies);
-        desired.containers.set(containers);
-        if self.objects.ever_had(Kind::Gateway) {
+        desired.containers.set(Containers {
+            ports,
+            services: had_services.then_some(services),
+        });
+        if had_services {
+            desired.services.set(of_host);
+        }
+        if had_gateways || self.objects.ever_had(Kind::Service) {
             desired.gateway_rules.set(gateway_rules);
+        }
+    }
+
+    fn host_flows(&self, services: ServiceRules) -> HostFlows {
+        let gateways = &self.derived.selectors.gateways;
+        let masqueraded = self.exposure.masqueraded();
+        let exposed = self.exposure.cidrs().into_iter();
+        HostFlows {
+            services,
+            gateways: gateways
+                .iter()
+                .map(|one| (one.clone(), self.gateways.is_active(one)))
+                .collect(),
+            containers: if gateways.is_empty() {
+                Vec::new()
+            } else {
+                self.containers.all()
+            },
+            exposed: exposed
+                .map(|cidr| (cidr, masqueraded.iter().any(|it| it.cidr == cidr)))
+                .collect(),
         }
     }
 
@@ -387,37 +435,16 @@ impl Peer {
                 .desired
                 .gateways
                 .iter()
-                .map(|instance| instance.gateway.inner().addr()),
+                .filter_map(|instance| Some(instance.gateway.inner()?.addr())),
         );
         addresses
     }
 
-    pub(crate) fn service_rules(&self) -> ServiceRules {
-        let mut rules = ServiceRules {
-            services: self.derived.selectors.services.clone(),
-            is_complete: self.derived.is_up_to_date(),
-            ..ServiceRules::default()
-        };
-        if !rules.services.is_empty() {
-            rules.reached.extend(self.containers.local().cloned());
-            for (peer, container) in self.containers.remote() {
-                let is_reached = self.mesh.router.routes().unicast.contains_key(&peer);
-                (if is_reached {
-                    &mut rules.reached
-                } else {
-                    &mut rules.lost
-                })
-                .push(container.clone());
-            }
-        }
-        rules
-    }
-
     fn gateway_rules(&self) -> GatewayRules {
-        let gateways = self.gateways.with_uplink(&self.derived.selectors.gateways);
+        let gateways = self.gateways.with_uplink(&self.derived.carried);
         GatewayRules {
             bridge: self.config.bridge.clone(),
-            containers: if gateways.is_empty() {
+            containers: if gateways.iter().all(|one| one.spec().to.is_empty()) {
                 Vec::new()
             } else {
                 self.containers.all()
@@ -444,7 +471,7 @@ impl Peer {
             (
                 interface.port.clone(),
                 ContainerPort {
-                    network: interface.network.clone(),
+                    network: interface.key.map(|(network, _)| network),
                     mac: interface.mac,
                     routes,
                 },

@@ -22,6 +22,7 @@ use crate::objects::addresses::is_holder;
 use crate::objects::{Committed, password};
 use crate::outbox::{Enforce, Save};
 use crate::revocation::Membership;
+use crate::survey::Description;
 use crate::{
     AddressMessage, Answer, Effect, Ended, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now,
     Peer, REVIEW_INTERVAL, Rule, Setting, Ticket, convert, neighbours, survey, time,
@@ -109,7 +110,7 @@ impl Peer {
     }
 
     pub(crate) fn needs_reviews(&self) -> bool {
-        !self.derived.selectors.gateways.is_empty()
+        !self.derived.carried.is_empty()
             || self.containers.have_clients_timers()
             || self.datapaths.by_kernel().next().is_some()
     }
@@ -123,19 +124,23 @@ impl Peer {
 
     /// Cleans up: old MACs, leftovers of containers and objects, and peers that have gone silent.
     fn maintain(&mut self, now: Now) {
+        let of_services = self.service_addresses();
         let (mesh, at) = (&mut self.mesh, now.instant);
         self.containers.expire(mesh, at);
         self.cluster.review(mesh, at);
         self.objects.withdraw_evicted(mesh, at);
-        self.upkeep
-            .reservations
-            .review(&self.objects, &mut mesh.ipam, &mut self.outbox, at);
+        self.upkeep.reservations.review(
+            self.objects.addresses().chain(of_services),
+            &mut mesh.ipam,
+            &mut self.outbox,
+            at,
+        );
         self.review_neighbours(at);
         let mesh = &mut self.mesh;
         self.warnings.review_macs(mesh);
         mesh.set_latest(time::latest_run(now.unix_seconds()));
         mesh.maintain(at);
-        self.derived.stale.state = true;
+        (self.derived.stale.services, self.derived.stale.state) = (true, true);
 
         // The exit of a container that was attached by process or namespace is never reported.
         let bound: BTreeSet<&str> = self
@@ -330,7 +335,7 @@ impl Peer {
                 self.gateways.forget(peer);
                 self.datapaths.forget(peer);
                 self.derived.stale.selectors |= self.containers.wanted.set(peer, None);
-                self.derived.stale.rules = true;
+                (self.derived.stale.services, self.derived.stale.rules) = (true, true);
             }
             Event::Renewed => self.derived.stale.state = true,
             Event::Trouble(trouble) => {
@@ -374,6 +379,7 @@ impl Peer {
             Entry::Container(id, entry) => {
                 self.containers.set_remote(peer, id, Some(entry));
                 stale.rules |= self.config.keeps(Rule::RemoteLabels);
+                stale.services = true;
             }
             Entry::Carrier(gateway, entry) => {
                 self.gateways.set_remote(peer, gateway, Some(entry));
@@ -400,7 +406,7 @@ impl Peer {
             Entry::Shared(kind, id, _) => self.objects.handle_withdrawn(peer, kind, id),
             Entry::Container(id, _) => {
                 self.containers.set_remote(peer, id, None);
-                stale.rules = true;
+                (stale.services, stale.rules) = (true, true);
             }
             Entry::Carrier(gateway, _) => self.gateways.set_remote(peer, gateway, None),
             Entry::WantedLabels(_) => stale.selectors |= self.containers.wanted.set(peer, None),
@@ -486,7 +492,17 @@ impl Peer {
         match kind {
             QUESTION if self.surveys.admits(from, now.instant) => {
                 let own = self.describe(now);
-                survey::answer(from, number, &own, &mut self.mesh, now);
+                let followed = Some(self.followed());
+                survey::answer(
+                    from,
+                    number,
+                    &Description {
+                        host: own,
+                        followed,
+                    },
+                    &mut self.mesh,
+                    now,
+                );
             }
             QUESTION => debug!(peer = %from, "a peer sends survey questions too often"),
             REVOCATION | STANDING if !self.config.mesh.password => {}
@@ -540,6 +556,8 @@ impl Peer {
 
     fn on_allocation(&mut self, ticket: Ticket, result: Result<Allocation, RequestError>) {
         let Some(request) = self.allocations.remove(&ticket) else {
+            // The peer has asked for itself.
+            self.derived.stale.services = true;
             return;
         };
         let save = |holder: ContainerId| {

@@ -154,6 +154,6 @@ pub enum Answer {
     Done,
     /// The address that a container holds.
     Address(Cidr),
-    /// What the hosts said of themselves.
-    Survey(Survey),
+    /// What the hosts said of themselves, and how far the others have followed drains.
+    Survey(Survey, BTreeMap<PeerName, crate::Followed>),
 }

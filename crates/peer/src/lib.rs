@@ -36,6 +36,7 @@ mod networks;
 mod objects;
 mod outbox;
 mod revocation;
+mod services;
 pub mod state;
 mod status;
 mod survey;
@@ -61,8 +62,10 @@ pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
 pub use self::objects::Object;
 pub use self::objects::addresses::holder;
 pub use self::objects::password::Origin;
+pub use self::services::Followed;
+use self::services::Services;
 pub use self::status::{
-    Counters, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceView,
+    Counters, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView,
 };
 pub use self::time::{Now, run_number};
 
@@ -136,6 +139,7 @@ pub struct Peer {
     networks: Networks,
     exposure: Exposure,
     gateways: Gateways,
+    services: Services,
     datapaths: Datapaths,
     cluster: Cluster,
     rejoining: Rejoining,
@@ -206,6 +210,7 @@ impl Peer {
             networks: Networks::new(sections, config.bridge.clone(), &mut mesh, at),
             exposure: Exposure::new(sections),
             gateways: Gateways::default(),
+            services: Services::default(),
             datapaths: Datapaths::default(),
             cluster: Cluster::new(sections),
             rejoining: Rejoining::default(),
@@ -229,7 +234,7 @@ impl Peer {
                 is_leaving: false,
             },
             warnings,
-            derived: Derived::new(at),
+            derived: Derived::new(!sections.bindings.is_empty(), at),
             kernel: Kernel::default(),
             outbox: Outbox::new(Disk::new(
                 state,
@@ -313,6 +318,7 @@ impl Peer {
                 "review",
             ),
             (self.derived.poll_timeout(), "startup grace"),
+            (self.services.poll_timeout(), "lost backends"),
             (self.outbox.poll_timeout(now), "outbox"),
             (self.objects.poll_timeout(), "commit"),
             (self.surveys.poll_timeout(), "survey"),

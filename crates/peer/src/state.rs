@@ -73,6 +73,8 @@ pub struct Sections {
     pub suspended_names: Vec<NameState>,
     /// The node of the Kubernetes cluster that each peer runs on, or ran on last, by the peer's name.
     pub kubernetes_nodes: BTreeMap<String, String>,
+    /// The addresses of the services that our own containers declare, by name.
+    pub declared_services: BTreeMap<String, Vec<weft_api::Cidr>>,
 }
 
 /// A policy, or something else that the cluster agrees on, as the state file has it.

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use tracing::debug;
 use weft_api::survey::{Host, Silence, Silent, Survey};
 use weft_router::SendError;
@@ -16,6 +17,7 @@ use weft_wire::PeerName;
 
 use crate::host_message::{ANSWER, QUESTION, header, is_understood_by};
 use crate::mesh::Mesh;
+use crate::services::Followed;
 use crate::{Answer, Effect, Now, Ticket};
 
 /// How long hosts have for their answers.
@@ -34,8 +36,19 @@ pub(crate) struct Surveys {
     answered: (Option<Instant>, BTreeMap<PeerName, usize>),
 }
 
+/// What a host answers.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Description {
+    #[serde(flatten)]
+    pub(crate) host: Host,
+    /// Release 0.2.0 does not say it.
+    #[serde(default)]
+    pub(crate) followed: Option<Followed>,
+}
+
 #[derive(Debug)]
 struct Open {
+    followed: BTreeMap<PeerName, Followed>,
     begun: Instant,
     /// The hosts that have yet to answer, with their nicknames.
     awaited: BTreeMap<PeerName, String>,
@@ -101,6 +114,7 @@ impl Surveys {
         self.open.insert(
             ticket,
             Open {
+                followed: BTreeMap::new(),
                 begun: now.instant,
                 awaited,
                 survey,
@@ -124,8 +138,12 @@ impl Surveys {
         let Some(open) = self.open.get_mut(&Ticket(number)) else {
             return;
         };
-        match serde_json::from_slice::<Host>(text) {
-            Ok(host) if host.name == from && open.awaited.remove(&from).is_some() => {
+        match serde_json::from_slice(text) {
+            Ok(Description { host, followed })
+                if host.name == from && open.awaited.remove(&from).is_some() =>
+            {
+                open.followed
+                    .extend(followed.map(|followed| (from, followed)));
                 // Assume that the answer was written half a round trip ago.
                 let written = millis(now.unix.saturating_sub(now.since(open.begun) / 2));
                 let ahead_ms = (host.time_ms as i64).saturating_sub(written as i64);
@@ -148,6 +166,7 @@ impl Surveys {
         let Open {
             awaited,
             mut survey,
+            followed,
             ..
         } = self.open.remove(&ticket)?;
         let silent = awaited.into_iter().map(|(name, nickname)| Silent {
@@ -156,7 +175,7 @@ impl Surveys {
             why: Silence::NoAnswer,
         });
         survey.silent.extend(silent);
-        Some(Effect::Reply(ticket, Ok(Answer::Survey(survey))))
+        Some(Effect::Reply(ticket, Ok(Answer::Survey(survey, followed))))
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
@@ -168,7 +187,7 @@ impl Surveys {
 }
 
 /// Answers a peer's question with this host's description.
-pub(crate) fn answer(to: PeerName, number: u64, own: &Host, mesh: &mut Mesh, now: Now) {
+pub(crate) fn answer(to: PeerName, number: u64, own: &Description, mesh: &mut Mesh, now: Now) {
     let mut answer = header(ANSWER, number);
     if serde_json::to_writer(&mut answer, own).is_ok() {
         if let Err(error) = mesh.router.send(to, answer, now.instant) {

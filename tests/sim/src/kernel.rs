@@ -176,7 +176,12 @@ impl World {
                     ..Ports::default()
                 }));
             }
-            Part::Links | Part::Filter | Part::FastDatapath | Part::Services | Part::Ranges => {}
+            Part::Links
+            | Part::Filter
+            | Part::FastDatapath
+            | Part::Services
+            | Part::Flows
+            | Part::Ranges => {}
         }
         None
     }

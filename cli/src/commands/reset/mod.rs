@@ -236,6 +236,7 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
         }
     }
     reconcile::remove_tables()?;
+    reconcile::remove_routing_rules(&links).await?;
     // The rules are identified by their table; the address was removed with the bridge.
     remove_dns_address(&links, bridge, Ipv4Addr::UNSPECIFIED).await?;
     forward::remove(bridge);

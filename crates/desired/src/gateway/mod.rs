@@ -11,7 +11,8 @@
 //! Nothing here does I/O or reads a clock. Start with [`Gateway`], then [`Builder`].
 
 mod object;
+pub mod replies;
 mod table;
 
-pub use object::{Gateway, GatewayError, Rank, check};
+pub use object::{Gateway, GatewayError, Rank, check, rank};
 pub use table::{Builder, GatewayRules, TABLE};

@@ -2,22 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use thiserror::Error;
+use weft_api::service::Publication;
 use weft_api::{Cidr, gateway as api};
 use weft_wire::PeerName;
+
+use crate::nft::Ip;
+use crate::policy::Container;
 
 /// A host's rank among the candidates for a gateway; the lowest carries it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank(pub usize, pub PeerName);
 
-/// A gateway that all peers agree on.
+/// A gateway that all peers agree on, or half of one that a service publishes ports by.
 ///
-/// Invariant: all its addresses are in one family, and it has at least one destination.
+/// Invariant: it has an address, and all its addresses are in one family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gateway {
     spec: api::Gateway,
-    inner: Cidr,
 }
 
 /// Why a gateway is invalid.
@@ -56,7 +60,32 @@ impl Gateway {
         if let Some(to) = spec.to.iter().find(|to| inner.subnet().contains(to.addr())) {
             return Err(GatewayError::Inside(*to, inner.subnet()));
         }
-        Ok(Self { spec, inner })
+        Ok(Self { spec })
+    }
+
+    /// The outer half alone: the floating address of a service, if it has one.
+    pub fn floating(service: &str, publication: &Publication) -> Option<Self> {
+        let spec = api::Gateway {
+            hosts: publication.hosts.clone(),
+            address: Some(publication.address?),
+            interface: publication.interface.clone(),
+            ..nowhere(format!("service:{service}"))
+        };
+        Some(Self { spec })
+    }
+
+    /// The inner half alone: an address of one host, from which it passes connections to published ports on.
+    pub fn ingress(inner: Cidr) -> Self {
+        let spec = api::Gateway {
+            inner: Some(inner),
+            ..nowhere(format!("ingress:{inner}"))
+        };
+        Self { spec }
+    }
+
+    /// Whether it is an [`Self::ingress`], for which no other host is a candidate.
+    pub fn is_ingress(&self) -> bool {
+        self.spec.to.is_empty() && self.spec.address.is_none()
     }
 
     /// The full specification.
@@ -65,25 +94,66 @@ impl Gateway {
     }
 
     /// Its address in the network, with the prefix of its subnet.
-    pub fn inner(&self) -> Cidr {
-        self.inner
+    pub fn inner(&self) -> Option<Cidr> {
+        self.spec.inner
+    }
+
+    /// Its inner and its outer address.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        self.spec
+            .inner
+            .map(Cidr::addr)
+            .into_iter()
+            .chain(self.spec.address)
+    }
+
+    /// The version of its addresses.
+    pub fn ip(&self) -> Ip {
+        self.addresses().next().map_or(Ip::V4, Ip::of)
     }
 
     /// A host's rank among the candidates; none if it is not one.
     pub fn rank(&self, peer: PeerName, nickname: &str) -> Option<Rank> {
-        let hosts = &self.spec.hosts;
-        let name = peer.to_string();
-        let place = hosts.iter().position(|h| h == nickname || *h == name);
-        let place = place.or_else(|| hosts.is_empty().then_some(0))?;
-        Some(Rank(place, peer))
+        rank(&self.spec.hosts, peer, nickname)
+    }
+
+    /// The addresses from which these containers use it.
+    pub fn users<'a>(
+        &'a self,
+        containers: &'a [Arc<Container>],
+    ) -> impl Iterator<Item = IpAddr> + 'a {
+        containers
+            .iter()
+            .filter_map(|one| self.user(one.labels.as_ref()?, &one.addresses))
     }
 
     /// The address from which a container uses the gateway, if it does.
     pub fn user(&self, labels: &BTreeMap<String, String>, addresses: &[IpAddr]) -> Option<IpAddr> {
         let has = |(key, value): (&String, &String)| labels.get(key) == Some(value);
+        let inner = self.inner().filter(|_| !self.is_ingress())?;
         let mut own = addresses.iter().copied();
-        let own = own.find(|addr| self.inner.contains(*addr) && *addr != self.inner.addr());
+        let own = own.find(|addr| inner.contains(*addr) && *addr != inner.addr());
         own.filter(|_| self.spec.labels.iter().all(has))
+    }
+}
+
+/// A host's place in a list of nicknames and names, which is empty for all hosts; none if it is not there.
+pub fn rank(hosts: &[String], peer: PeerName, nickname: &str) -> Option<Rank> {
+    let name = peer.to_string();
+    let place = hosts.iter().position(|h| h == nickname || *h == name);
+    let place = place.or_else(|| hosts.is_empty().then_some(0))?;
+    Some(Rank(place, peer))
+}
+
+fn nowhere(name: String) -> api::Gateway {
+    api::Gateway {
+        name,
+        to: Vec::new(),
+        hosts: Vec::new(),
+        address: None,
+        interface: None,
+        labels: BTreeMap::new(),
+        inner: None,
     }
 }
 

@@ -1,7 +1,7 @@
 //! The nftables table of a host that may carry gateways.
 //!
 //! ```text
-//!   from a user to where its gateway leads     passes, under the gateway's address
+//!   from a user to where its gateway leads     passes, under the gateway's address or not at all
 //!   to a published port                        as other rules say
 //!   any other new connection between containers and the world     dropped, unless the host is exposed
 //!   what comes to a gateway's own addresses    only pings
@@ -28,6 +28,7 @@ pub const TABLE: TableId = TableId::new(Family::Inet, "weft_gateway");
 
 /// Before 100, where other rules do source NAT, including those of an exposed host.
 const NAT_PRIORITY: i32 = 99;
+const AFTER_NAT: i32 = 110;
 const FILTER_PRIORITY: i32 = -11;
 
 /// What the table of gateways is built from. Without gateways there is no table.
@@ -66,13 +67,14 @@ fn table(rules: &GatewayRules) -> Table {
         Rule::new().ct_dnat().accept(),
     ];
     let mut routes = Vec::new();
-    for gateway in &rules.gateways {
-        let ip = Ip::of(gateway.inner().addr());
+    for gateway in rules
+        .gateways
+        .iter()
+        .filter(|one| !one.spec().to.is_empty())
+    {
+        let ip = gateway.ip();
         let set: Name = format!("users_{}_{}", gateway.spec().name, ip.name()).into();
-        let users = rules
-            .containers
-            .iter()
-            .filter_map(|container| gateway.user(container.labels.as_ref()?, &container.addresses));
+        let users = gateway.users(&rules.containers);
         table.add_set(set.clone(), Set::new([Type::Addr(ip)]).with_keys(users));
         if ip == Ip::V4 {
             // These addresses mean something else on each host, such as a cloud's metadata service (RFC 3927 §7).
@@ -88,11 +90,14 @@ fn table(rules: &GatewayRules) -> Table {
     // As with routes, the gateway with the longest prefix wins.
     routes.sort_by_key(|(to, set, _)| (Reverse(to.prefix()), set.clone()));
     let mut leave = Vec::new();
+    // What is invalid, or was tracked before these rules were there, is not translated.
+    let mut hide = vec![Rule::new().ct_reply().accept()];
     for (to, set, address) in routes {
         let rule = outbound()
             .in_set([Saddr(Ip::of(to.addr()))], set)
             .in_subnet(Daddr, to);
         pass.push(rule.clone().accept());
+        hide.push(rule.clone().drop());
         leave.push(match address {
             Some(address) => rule.snat(address),
             None => rule.masquerade(),
@@ -105,6 +110,7 @@ fn table(rules: &GatewayRules) -> Table {
         pass.extend([outbound().drop(), inbound.drop()]);
     }
     table.add_chain("leave", Chain::nat(Hook::Postrouting, NAT_PRIORITY, leave));
+    table.add_chain("hide", Chain::filter(Hook::Postrouting, AFTER_NAT, hide));
     table.add_chain("pass", Chain::filter(Hook::Forward, FILTER_PRIORITY, pass));
     table.add_chain("arrive", arrive(rules.gateways.iter().map(AsRef::as_ref)));
     table
@@ -118,8 +124,7 @@ fn arrive<'a>(gateways: impl Iterator<Item = &'a Gateway>) -> Chain {
         Rule::new().one_of(L4proto, [ICMP, ICMPV6]).accept(),
     ];
     let dropped = gateways
-        .flat_map(|gateway| [Some(gateway.inner().addr()), gateway.spec().address])
-        .flatten()
+        .flat_map(Gateway::addresses)
         .map(|addr| Rule::new().eq(Daddr(Ip::of(addr)), addr).drop());
     Chain::filter(
         Hook::Input,

@@ -98,8 +98,14 @@ pub enum Field {
     CtState,
     /// `ct status`
     CtStatus,
-    /// `ct mark`; it can be set.
-    CtMark,
+    /// `ct direction`: 1 for a reply.
+    CtDirection,
+    /// `ct original ip daddr` or `ct original ip6 daddr`
+    OriginalDaddr(Ip),
+    /// `ct original proto-dst`
+    OriginalDport,
+    /// `meta mark`; it can be set.
+    Mark,
     /// `fib saddr type`
     SaddrType,
     /// `fib daddr type`
@@ -124,13 +130,13 @@ impl Field {
             Self::EtherType => Type::EtherType,
             Self::VlanTag | Self::IpFragOff | Self::Ip6FragOff => Type::Bytes(2),
             Self::ArpSaddrIp => Type::Addr(Ip::V4),
-            Self::Saddr(ip) | Self::Daddr(ip) => Type::Addr(ip),
-            Self::Sport | Self::Dport => Type::Port,
-            Self::TcpFlags => Type::Bytes(1),
+            Self::Saddr(ip) | Self::Daddr(ip) | Self::OriginalDaddr(ip) => Type::Addr(ip),
+            Self::Sport | Self::Dport | Self::OriginalDport => Type::Port,
+            Self::TcpFlags | Self::CtDirection => Type::Bytes(1),
             Self::IcmpType => Type::IcmpType,
             Self::Icmpv6Type => Type::Icmpv6Type,
             Self::NdTarget => Type::Bytes(16),
-            Self::CtMark => Type::Mark,
+            Self::Mark => Type::Mark,
             Self::Skuid
             | Self::CtState
             | Self::CtStatus
@@ -411,6 +417,16 @@ impl Rule {
         self.masked_ne(Field::CtState, 0x06, 0)
     }
 
+    /// `ct state invalid`
+    pub fn ct_invalid(self) -> Self {
+        self.masked_ne(Field::CtState, 0x01, 0)
+    }
+
+    /// `ct direction reply`
+    pub fn ct_reply(self) -> Self {
+        self.eq(Field::CtDirection, 1_u8)
+    }
+
     /// `ct status dnat`
     pub fn ct_dnat(self) -> Self {
         self.masked_ne(Field::CtStatus, 0x20, 0)
@@ -443,7 +459,7 @@ impl Rule {
         })
     }
 
-    /// `field set source`, for [`Field::Priority`] and [`Field::CtMark`].
+    /// `field set source`, for [`Field::Priority`] and [`Field::Mark`].
     pub fn set(self, field: Field, source: impl Into<Source>) -> Self {
         self.step(Step::Assign(field, source.into()))
     }

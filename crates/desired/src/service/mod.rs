@@ -11,8 +11,10 @@
 
 mod backends;
 mod object;
+mod rules;
 mod table;
 
 pub use backends::{Balanced, balance, overshadowed};
 pub use object::{Service, ServiceError, check};
-pub use table::{Builder, ServiceRules, TABLE};
+pub use rules::{Publishing, ServiceRules};
+pub use table::{Builder, TABLE, idle_table};

@@ -12,6 +12,7 @@ use weft_api::service as api;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
     spec: api::Service,
+    publication: Option<api::Publication>,
 }
 
 /// Why a service is invalid.
@@ -34,12 +35,19 @@ pub enum ServiceError {
     /// It has no address in the network.
     #[error("a service needs an address in the network, at most one of each family")]
     Addresses,
+    /// A published port leads to none of the service's.
+    #[error("{0} cannot be published: the number after the colon must be a port of the service")]
+    NoSuchPort(api::Port),
+    /// Its floating address is of a family in which it has no address.
+    #[error("the service has no address in the network of the family of {0}")]
+    Family(IpAddr),
 }
 
 impl Service {
     /// Checks a service.
-    pub fn new(spec: api::Service) -> Result<Self, ServiceError> {
-        check(&spec)?;
+    pub fn new(definition: api::Definition) -> Result<Self, ServiceError> {
+        check(&definition)?;
+        let (spec, publication) = (definition.service, definition.publish);
         let of_family = |is_ipv4| {
             let addresses = spec.addresses.iter();
             addresses
@@ -49,7 +57,34 @@ impl Service {
         if spec.addresses.is_empty() || of_family(true) > 1 || of_family(false) > 1 {
             return Err(ServiceError::Addresses);
         }
-        Ok(Self { spec })
+        match publication.as_ref().and_then(|it| it.address) {
+            Some(addr) if of_family(addr.is_ipv4()) == 0 => Err(ServiceError::Family(addr)),
+            _ => Ok(Self { spec, publication }),
+        }
+    }
+
+    /// Its way in from outside, if any.
+    pub fn publication(&self) -> Option<&api::Publication> {
+        self.publication.as_ref()
+    }
+
+    /// Its published ports, each with the port of the backends as its target.
+    pub fn published_ports(&self) -> impl Iterator<Item = api::Port> {
+        let published = self.publication.iter().flat_map(|it| &it.ports);
+        published.filter_map(|port| {
+            Some(api::Port {
+                target: behind(port, &self.spec)?.target,
+                ..*port
+            })
+        })
+    }
+
+    /// Whether a container with these labels is meant to serve it.
+    pub fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
+        self.spec
+            .labels
+            .iter()
+            .all(|(key, value)| labels.get(key) == Some(value))
     }
 
     /// The full specification.
@@ -69,8 +104,7 @@ impl Service {
         labels: &BTreeMap<String, String>,
         addresses: &[IpAddr],
     ) -> impl Iterator<Item = IpAddr> {
-        let has = |(key, value): (&String, &String)| labels.get(key) == Some(value);
-        let is_selected = self.spec.labels.iter().all(has);
+        let is_selected = self.selects(labels);
         let own = self.spec.addresses.iter().filter(move |_| is_selected);
         own.filter_map(|own| {
             let mut addresses = addresses.iter().copied();
@@ -80,23 +114,44 @@ impl Service {
 }
 
 /// Validates everything except the addresses, which may not be allocated yet.
-pub fn check(spec: &api::Service) -> Result<(), ServiceError> {
+pub fn check(definition: &api::Definition) -> Result<(), ServiceError> {
+    let spec = &definition.service;
     if !is_name(&spec.name) {
         return Err(ServiceError::Name(spec.name.clone()));
     }
-    if spec.ports.is_empty() {
-        return Err(ServiceError::NoPort);
-    }
-    let mut seen = BTreeSet::new();
-    let mut ports = spec.ports.iter();
-    if let Some(twice) = ports.find(|port| !seen.insert((port.protocol, port.port))) {
-        let port = format!("{}/{}", twice.port, twice.protocol);
-        return Err(ServiceError::PortTwice(port));
-    }
+    check_ports(&spec.ports)?;
     if spec.labels.is_empty() {
         return Err(ServiceError::NoLabel);
     }
+    if let Some(api::Publication { ports, .. }) = &definition.publish {
+        check_ports(ports)?;
+        if let Some(port) = ports.iter().find(|port| behind(port, spec).is_none()) {
+            return Err(ServiceError::NoSuchPort(*port));
+        }
+    }
     Ok(())
+}
+
+fn check_ports(ports: &[api::Port]) -> Result<(), ServiceError> {
+    let mut seen = BTreeSet::new();
+    match ports
+        .iter()
+        .find(|port| !seen.insert((port.protocol, port.port)))
+    {
+        Some(twice) => Err(ServiceError::PortTwice(format!(
+            "{}/{}",
+            twice.port, twice.protocol
+        ))),
+        None if ports.is_empty() => Err(ServiceError::NoPort),
+        None => Ok(()),
+    }
+}
+
+/// The service's port that a published one leads to.
+fn behind<'a>(published: &api::Port, spec: &'a api::Service) -> Option<&'a api::Port> {
+    spec.ports
+        .iter()
+        .find(|own| (own.protocol, own.port) == (published.protocol, published.target))
 }
 
 /// A name is one DNS label (RFC 1123 §2.1), and is also used in rule names.
@@ -136,6 +191,10 @@ pub(crate) mod tests {
             (json!({ "ports": [] }), "needs a port"),
             (json!({ "ports": twice }), "80/tcp is given twice"),
             (json!({ "labels": {} }), "needs a label"),
+            (
+                json!({ "publish": { "ports": [{ "port": 80, "target": 8080 }] } }),
+                "must be a port of the service",
+            ),
             (json!({ "addresses": [] }), "needs an address"),
             (
                 json!({ "addresses": ["10.32.0.9/12", "10.32.0.8/12"] }),

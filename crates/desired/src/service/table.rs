@@ -3,29 +3,36 @@
 //! ```text
 //!   a new connection to a service's address and port     goes to one of its containers, chosen at random
 //!   any other packet to that address                     is refused at once
+//!   on a host, a new connection to a published port      likewise, and from the host's ingress address
+//!   a refusal by a backend that has just been accepting  is dropped
 //! ```
 //!
 //! Only the first packet of a connection traverses these rules. The kernel translates the rest, so a connection stays
 //! with its backend even if the rules change.
 //!
+//! A backend that is told to stop may close its port before any host has heard of that. Its refusal ends the tracked
+//! flow, so the client's next attempt, a second later, is balanced anew.
+//!
 //! A map leads from each service's address to a chain of its own, so a backend that comes or goes changes only the
 //! chains of its services.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
+use std::time::Duration;
 
+use weft_api::Cidr;
 use weft_api::service::{Port, Protocol};
 
 use crate::changed::changed;
 use crate::nft::{
-    Chain, Family, Field, Hook, Ip, Map, Name, Rule, Set, Source, Table, TableId, Type, Value,
+    Chain, Family, Field, Hook, Ip, LOCAL, Map, Name, Rule, Set, Source, Table, TableId, Type,
     Verdict,
 };
 use crate::policy::Container;
-use crate::service::Service;
 use crate::service::backends::balance;
+use crate::service::{Publishing, Service, ServiceRules};
 
 /// The table of services.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft_service");
@@ -33,17 +40,17 @@ pub const TABLE: TableId = TableId::new(Family::Inet, "weft_service");
 /// Before -100, where other rules do destination NAT.
 const PRIORITY: i32 = -110;
 
-/// What the table of services is built from. Without services there is no table.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ServiceRules {
-    /// All services, in the order of their names.
-    pub services: Vec<Arc<Service>>,
-    /// The containers of hosts within reach.
-    pub reached: Vec<Arc<Container>>,
-    /// The containers of hosts that were just lost, which serve only if no others do.
-    pub lost: Vec<Arc<Container>>,
-    /// As [`crate::PolicyRules::is_complete`].
-    pub is_complete: bool,
+/// After connection tracking.
+const FILTER_PRIORITY: i32 = -150;
+/// Before 100, where an exposed host masquerades.
+const SOURCE_PRIORITY: i32 = 98;
+/// How long after its last accepted connection a backend's refusals are dropped.
+const ACCEPTING_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_ACCEPTING: u32 = 65_536;
+
+/// The table without services. Open connections are translated only while it is there.
+pub fn idle_table() -> Table {
+    Builder::default().assemble(&ServiceRules::default())
 }
 
 /// Builds the table again and again, and recomputes only the services that a change touches.
@@ -53,6 +60,7 @@ pub struct Builder {
     lost: Vec<Arc<Container>>,
     /// By the services' names.
     compiled: BTreeMap<String, Compiled>,
+    published: bool,
     table: Option<Arc<Table>>,
 }
 
@@ -60,8 +68,14 @@ impl Builder {
     /// The table for these inputs; none without services. One that equals the last keeps its allocation, which spares
     /// every container a comparison.
     pub fn build(&mut self, rules: &ServiceRules) -> Option<Arc<Table>> {
-        if self.update(rules) {
-            let table = (!self.compiled.is_empty()).then(|| Arc::new(self.assemble()));
+        let publishes = rules
+            .host
+            .as_ref()
+            .is_some_and(|host| !host.services.is_empty());
+        // Published services are few, so their rules are always made anew.
+        if self.update(rules) | publishes | mem::replace(&mut self.published, publishes) {
+            let table =
+                (publishes || !self.compiled.is_empty()).then(|| Arc::new(self.assemble(rules)));
             if self.table != table {
                 self.table = table;
             }
@@ -69,36 +83,45 @@ impl Builder {
         self.table.clone()
     }
 
-    /// The marks that the last table gives to UDP flows, one per backend. When a mark is retired, the kernel must flush
-    /// its flows: otherwise a client with a fixed source port would keep sending to a container that is gone.
-    pub fn marks(&self) -> BTreeSet<u32> {
-        let marks = self.compiled.values().flat_map(|one| &one.marks);
-        marks.copied().collect()
-    }
-
     /// Joins the services' parts. If two share an address, the first by name has it.
-    fn assemble(&self) -> Table {
+    fn assemble(&self, rules: &ServiceRules) -> Table {
         let mut table = Table::new(TABLE);
-        let mut connect = Vec::new();
+        let (mut connect, mut handshake) = (Vec::new(), Vec::new());
         for ip in Ip::ALL {
             let mut map = Set::map([Type::Addr(ip)], Type::Verdict);
+            let mut addresses = Set::new([Type::Addr(ip)]);
             for (addr, name, chain) in self.compiled.values().flat_map(|one| &one.chains) {
                 let key = vec![(*addr).into()];
                 if Ip::of(*addr) == ip && !map.elements.contains_key(&key) {
+                    addresses.insert(key.clone());
                     map.insert_data(key, Verdict::Goto(name.clone()));
                     table.add_chain(name.clone(), chain.clone());
                 }
             }
-            let name: Name = format!("services_{}", ip.name()).into();
-            table.add_set(name.clone(), map);
+            table.add_set(versioned("services", ip), map);
+            table.add_set(versioned("addresses", ip), addresses);
             // Such a chain needs connection tracking, which the kernel enables only if a rule uses it.
             connect.push(
                 Rule::new()
                     .ct_new()
-                    .vmap(Field::Daddr(ip), Map::named(name)),
+                    .vmap(Field::Daddr(ip), Map::named(versioned("services", ip))),
             );
+            let of_service =
+                Rule::new().in_set([Field::OriginalDaddr(ip)], versioned("addresses", ip));
+            handshake.push(of_service.goto(RETRY));
         }
+        let arrive = match &rules.host {
+            // What a host forwards may come from anywhere, so it reaches only what is published.
+            Some(host) => {
+                let arrive = publish(&mut table, &mut handshake, host, rules);
+                connect.extend(arrive.clone());
+                arrive
+            }
+            None => connect.clone(),
+        };
         table.add_chain("connect", Chain::nat(Hook::Output, PRIORITY, connect));
+        table.add_chain("arrive", Chain::nat(Hook::Prerouting, PRIORITY, arrive));
+        add_retry(&mut table, handshake);
         table
     }
 
@@ -140,7 +163,6 @@ struct Compiled {
     service: Arc<Service>,
     /// A chain for each of its addresses.
     chains: Vec<(IpAddr, Name, Arc<Chain>)>,
-    marks: Vec<u32>,
 }
 
 impl Compiled {
@@ -156,16 +178,9 @@ impl Compiled {
                 Arc::new(chain(ip, &spec.ports, &backends)),
             )
         });
-        let has_udp = spec.ports.iter().any(|port| port.protocol == Protocol::Udp);
         Self {
             service: service.clone(),
             chains: chains.collect(),
-            marks: backends
-                .iter()
-                .filter(|_| has_udp)
-                .copied()
-                .map(mark)
-                .collect(),
         }
     }
 }
@@ -177,42 +192,119 @@ fn chain(ip: Ip, ports: &[Port], backends: &[IpAddr]) -> Chain {
         .copied()
         .filter(|addr| Ip::of(*addr) == ip)
         .collect();
-    let mut rules = Vec::new();
-    for port in ports.iter().filter(|_| !backends.is_empty()) {
-        match port.protocol {
-            Protocol::Tcp => {
-                let rule = Rule::new().tcp().eq(Field::Dport, port.port);
-                rules.push(rule.dnat(ip, at_random(&backends), port.target));
-            }
-            Protocol::Udp => {
-                // If two backends share a mark, only one is used.
-                let marked: BTreeMap<u32, IpAddr> =
-                    backends.iter().map(|addr| (mark(*addr), *addr)).collect();
-                let marks: Vec<u32> = marked.keys().copied().collect();
-                let rule = Rule::new().udp().eq(Field::Dport, port.port);
-                rules.push(rule.clone().set(Field::CtMark, at_random(&marks)));
-                let by_mark = Source::Map(Field::CtMark, Map::inline(marked));
-                rules.push(rule.dnat(ip, by_mark, port.target));
-            }
+    let spread = |port: &Port| {
+        of(port)
+            .eq(Field::Dport, port.port)
+            .dnat(ip, at_random(&backends), port.target)
+    };
+    let spread = ports.iter().filter(|_| !backends.is_empty()).map(spread);
+    Chain::new(spread.chain([Rule::new().reject_with_reset(), Rule::new().reject()]))
+}
+
+/// Adds the chains of published ports, and returns the rules that lead to them.
+fn publish(
+    table: &mut Table,
+    handshake: &mut Vec<Rule>,
+    host: &Publishing,
+    rules: &ServiceRules,
+) -> Vec<Rule> {
+    let (mut arrive, mut leave) = (Vec::new(), Vec::new());
+    for (service, at, ingress) in host.ways_in() {
+        let (ip, subnet) = (Ip::of(ingress.addr()), ingress.subnet());
+        let ports: Vec<Port> = service.published_ports().collect();
+        let name = versioned(&format!("published_{}", service.spec().name), ip);
+        let backends = balance(service, &rules.reached, &rules.lost).backends;
+        table.add_chain(name.clone(), chain(ip, &ports, &backends));
+        let to = |rule: Rule, field: fn(Ip) -> Field| match at {
+            Some(addr) => rule.eq(field(ip), addr),
+            None => rule
+                .not_in_subnet(field, subnet)
+                .not_in_subnet(field, loopback(ip)),
+        };
+        for port in &ports {
+            let new = to(of(port).eq(Field::Dport, port.port), Field::Daddr);
+            arrive.push(new.eq(Field::DaddrType, LOCAL).goto(name.clone()));
+            let translated = to(
+                of(port)
+                    .ip(ip)
+                    .ct_dnat()
+                    .eq(Field::OriginalDport, port.port),
+                Field::OriginalDaddr,
+            );
+            leave.push(
+                translated
+                    .clone()
+                    .in_subnet(Field::Daddr, subnet)
+                    .snat(ingress.addr()),
+            );
+            handshake.push(translated.in_subnet(Field::Saddr, subnet).goto(RETRY));
         }
     }
-    rules.extend([Rule::new().reject_with_reset(), Rule::new().reject()]);
-    Chain::new(rules)
+    table.add_chain(
+        "leave",
+        Chain::nat(Hook::Postrouting, SOURCE_PRIORITY, leave),
+    );
+    arrive
 }
 
-/// One of these values, chosen anew for each packet.
-fn at_random<T: Copy + Into<Value>>(values: &[T]) -> Source {
-    let numbered = (0_u32..).zip(values.iter().map(|value| (*value).into()));
-    Source::Map(Field::Random(values.len() as u32), Map::inline(numbered))
+const RETRY: &str = "retry";
+
+/// Adds the chains that drop the refusals of backends that have just been accepting. `handshake` picks those of services.
+fn add_retry(table: &mut Table, handshake: Vec<Rule>) {
+    const DNAT: u32 = 0x20;
+    /// The status of a connection whose handshake is complete.
+    const ASSURED: u32 = 0x04;
+    const SYN_ACK: u32 = 0x12;
+    const RST_ACK: u32 = 0x14;
+    let flags = |flags| Rule::new().masked_eq(Field::TcpFlags, flags, flags);
+    let mut retry = Vec::new();
+    for ip in Ip::ALL {
+        let (set, backend) = (versioned("accepting", ip), [Field::Saddr(ip), Field::Sport]);
+        table.add_set(
+            set.clone(),
+            Set::dynamic(backend.map(Field::kind), ACCEPTING_TIMEOUT, MAX_ACCEPTING),
+        );
+        retry.push(flags(SYN_ACK).update(set.clone(), backend));
+        retry.push(flags(RST_ACK).in_set(backend, set).drop());
+    }
+    let answer = Rule::new()
+        .masked_eq(Field::CtStatus, DNAT | ASSURED, DNAT)
+        .ct_reply();
+    table.add_chain(
+        "answer",
+        Chain::filter(
+            Hook::Prerouting,
+            FILTER_PRIORITY,
+            [answer.goto("handshake")],
+        ),
+    );
+    table.add_chain("handshake", Chain::new(handshake));
+    table.add_chain(RETRY, Chain::new(retry));
 }
 
-/// The last 32 bits of the address; 0 is reserved for unmarked flows.
-fn mark(addr: IpAddr) -> u32 {
-    let bits = match addr {
-        IpAddr::V4(addr) => addr.to_bits(),
-        IpAddr::V6(addr) => addr.to_bits() as u32,
-    };
-    bits.max(1)
+/// Matches the protocol of a port.
+fn of(port: &Port) -> Rule {
+    match port.protocol {
+        Protocol::Tcp => Rule::new().tcp(),
+        Protocol::Udp => Rule::new().udp(),
+    }
+}
+
+/// One of these addresses, chosen anew for each packet.
+fn at_random(all: &[IpAddr]) -> Source {
+    let numbered = (0_u32..).zip(all.iter().copied());
+    Source::Map(Field::Random(all.len() as u32), Map::inline(numbered))
+}
+
+fn loopback(ip: Ip) -> Cidr {
+    match ip {
+        Ip::V4 => Cidr::of([127, 0, 0, 0].into(), 8),
+        Ip::V6 => Cidr::of(Ipv6Addr::LOCALHOST.into(), 128),
+    }
+}
+
+fn versioned(name: &str, ip: Ip) -> Name {
+    format!("{name}_{}", ip.name()).into()
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! For each subnet C that the host is exposed in:
 //!
 //! ```text
+//!   bridged                 as it is: it may be on its way to a gateway
 //!   from C to multicast     as it is: its receivers are in C, or want to see who sends
 //!   from C to elsewhere     masquerade: the world cannot answer an address of C
 //!   from elsewhere to C     masquerade: containers have no way back to the world
@@ -25,14 +26,11 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use weft_api::Cidr;
 
-use crate::nft::Field::{Daddr, Dport, Iifname, Oifname, Saddr, SaddrType};
-use crate::nft::{Chain, Family, Hook, Ip, Rule, Table, TableId};
+use crate::nft::Field::{Daddr, Dport, Iif, Iifname, Oifname, Saddr, SaddrType};
+use crate::nft::{Chain, Family, Hook, Ip, LOCAL, Rule, Table, TableId};
 
 /// The table of an exposed host.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft_expose");
-
-/// `RTN_LOCAL`: the type of the host's own addresses.
-const LOCAL: u32 = 2;
 
 /// A host that forwards between the default network and the world.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,6 +59,14 @@ pub fn table<'a>(exposed: &Exposed, links: impl IntoIterator<Item = &'a str>) ->
         Rule::new().ct_established().accept(),
         Rule::new().ct_dnat().accept(),
     ];
+    for masqueraded in &exposed.masqueraded {
+        // It would leave with the container's own address.
+        let outbound = Rule::new()
+            .ct_invalid()
+            .eq(Iifname, bridge)
+            .ne(Oifname, bridge);
+        forward.push(outbound.in_subnet(Saddr, masqueraded.cidr.subnet()).drop());
+    }
     for docker in links.into_iter().filter(|link| is_docker_bridge(link)) {
         for (from, to) in [(docker, bridge), (bridge, docker)] {
             forward.push(Rule::new().eq(Iifname, from).eq(Oifname, to).drop());
@@ -70,7 +76,12 @@ pub fn table<'a>(exposed: &Exposed, links: impl IntoIterator<Item = &'a str>) ->
         .eq(Iifname, bridge)
         .tcp()
         .eq(Dport, exposed.control_port);
-    let translated = exposed.masqueraded.iter().flat_map(translate);
+    // `br_netfilter` shows bridged frames here as if they came by no interface.
+    let bridged = Rule::new().eq(Iif, 0_u32).ne(SaddrType, LOCAL).ret();
+    let bridged = (!exposed.masqueraded.is_empty()).then_some(bridged);
+    let translated = bridged
+        .into_iter()
+        .chain(exposed.masqueraded.iter().flat_map(translate));
 
     let mut table = Table::new(TABLE);
     table.add_chain("expose", Chain::nat(Hook::Postrouting, 100, translated));

@@ -19,6 +19,7 @@ pub mod detach;
 mod error;
 pub mod expose;
 pub mod find;
+pub mod health;
 mod ifname;
 pub mod list;
 pub mod names;
@@ -29,6 +30,8 @@ pub mod target;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use weft_api::policy::is_health_only;
+use weft_api::service::HEALTH_LABEL;
 use weft_api::{CallError, Cidr, Client, restart};
 use weft_linux::netns::NetNs;
 use weft_wire::NetworkKey;
@@ -158,7 +161,27 @@ pub async fn attach_found(
         return Err(AttachError::NoDns(name.clone()));
     }
     if !options.labels.is_empty() && has_plugin_interface(ns).await {
-        return Err(AttachError::LabelledByDocker(target.clone()));
+        let Some(health) = options
+            .labels
+            .get(HEALTH_LABEL)
+            .filter(|_| is_health_only(&options.labels))
+        else {
+            return Err(AttachError::LabelledByDocker(target.clone()));
+        };
+        let set = health::set_health(client, &target.to_string(), Some(health)).await?;
+        let views = weft_linux::attach::inspect(ns, IFNAME)
+            .await
+            .unwrap_or_default();
+        let own = views
+            .iter()
+            .flat_map(|view| &view.addresses)
+            .filter(|(addr, _)| set.addresses.contains(addr));
+        let addresses = own.map(|(addr, prefix)| Cidr::of(*addr, *prefix)).collect();
+        return Ok(Attached {
+            addresses,
+            names: Vec::new(),
+            notes: Vec::new(),
+        });
     }
     let docker = container.docker.as_ref();
     let given = || match docker.zip(network.domain.as_ref()) {

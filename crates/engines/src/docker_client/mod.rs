@@ -49,6 +49,8 @@ pub struct DockerContainer {
     pub names: DockerNames,
     /// Its first process, while it runs.
     pub pid: Option<u32>,
+    /// The number of the signal that its image or its user has chosen to stop it, if any.
+    pub stop_signal: Option<i32>,
 }
 
 /// A container in Docker's list.
@@ -82,6 +84,8 @@ pub struct Endpoint {
 pub enum Event {
     /// A container started.
     Began(ContainerId),
+    /// A container was sent the signal of this number.
+    Signalled(ContainerId, i32),
     /// A container does not run any more, or is removed.
     Ended(ContainerId),
     /// A container was renamed; this is its old name.
@@ -532,6 +536,10 @@ fn relevant_event(mut event: EventMessage) -> Option<Event> {
         ("container", "create") => project_of(&event.actor.attributes).map(|_| Event::Changed),
         ("", _) | (_, "") => None,
         ("container", "start") => container().map(Event::Began),
+        ("container", "kill") => {
+            let signal = event.actor.attributes.get("signal")?.parse().ok()?;
+            container().map(|id| Event::Signalled(id, signal))
+        }
         ("container", "die" | "destroy") => container().map(Event::Ended),
         ("container", "rename") => {
             let before = event.actor.attributes.remove("oldName").unwrap_or_default();
@@ -619,14 +627,16 @@ pub(crate) fn container(
     Ok(DockerContainer {
         names: sources.names(),
         id: ContainerId::new(found.id)?,
+        stop_signal: weft_linux::process::signal_number(&found.config.stop_signal),
         pid: pid.filter(|pid| state.running && *pid > 0),
     })
 }
 
-/// The container events that may affect names.
+/// The container events that may affect names and services.
 const EVENTS: &[&str] = &[
     "create",
     "start",
+    "kill",
     "die",
     "destroy",
     "rename",

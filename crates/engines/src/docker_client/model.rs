@@ -67,6 +67,7 @@ objects! {
         hostname: String = "Hostname",
         domain: String = "Domainname",
         env: Vec<String> = "Env",
+        stop_signal: String = "StopSignal",
         labels: BTreeMap<String, String> = "Labels",
     }
 

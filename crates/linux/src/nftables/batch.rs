@@ -456,6 +456,7 @@ pub(super) const fn chain_type(kind: ChainType) -> &'static str {
     match kind {
         ChainType::Filter => "filter",
         ChainType::Nat => "nat",
+        ChainType::Route => "route",
     }
 }
 

@@ -132,7 +132,7 @@ pub(super) fn base(chain: Attributes<'_>) -> Option<Base> {
         Hook::Postrouting,
     ];
     Some(Base {
-        kind: [ChainType::Filter, ChainType::Nat]
+        kind: [ChainType::Filter, ChainType::Nat, ChainType::Route]
             .into_iter()
             .find(|known| chain_type(*known) == kind)?,
         hook: hooks.into_iter().find(|known| *known as u32 == number)?,

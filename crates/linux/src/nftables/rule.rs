@@ -29,6 +29,8 @@ pub(super) const FIB_IIF: u32 = 1 << 3;
 const FIB_PRESENT: u32 = 1 << 5;
 const FIB_RESULT_OIF: u32 = 1;
 const FIB_RESULT_ADDRTYPE: u32 = 3;
+const CT_DST_IP: u32 = 20;
+const CT_DST_IP6: u32 = 22;
 const NAT_RANGE_PROTO_SPECIFIED: u32 = 2;
 
 /// A rule as the kernel takes it.
@@ -116,8 +118,8 @@ impl Compiled {
                         "meta",
                         &[(2, libc::NFT_META_PRIORITY as u32), (3, REGISTER)],
                     );
-                } else if *field == Field::CtMark {
-                    self.numbers("ct", &[(2, libc::NFT_CT_MARK as u32), (4, REGISTER)]);
+                } else if *field == Field::Mark {
+                    self.numbers("meta", &[(2, libc::NFT_META_MARK as u32), (3, REGISTER)]);
                 } else {
                     return Err(Cause::Invalid(format!("{field:?} cannot be set")));
                 }
@@ -287,7 +289,11 @@ impl Compiled {
             Field::TcpFlags => payload(TRANSPORT, 13),
             Field::CtState => keyed("ct", libc::NFT_CT_STATE),
             Field::CtStatus => keyed("ct", libc::NFT_CT_STATUS),
-            Field::CtMark => keyed("ct", libc::NFT_CT_MARK),
+            Field::CtDirection => keyed("ct", libc::NFT_CT_DIRECTION),
+            Field::OriginalDaddr(Ip::V4) => return self.original(register, CT_DST_IP),
+            Field::OriginalDaddr(Ip::V6) => return self.original(register, CT_DST_IP6),
+            Field::OriginalDport => return self.original(register, libc::NFT_CT_PROTO_DST as u32),
+            Field::Mark => keyed("meta", libc::NFT_META_MARK),
             Field::SaddrType => fib(FIB_RESULT_ADDRTYPE, FIB_SADDR),
             Field::DaddrType => fib(FIB_RESULT_ADDRTYPE, FIB_DADDR),
             Field::ReversePath => fib(FIB_RESULT_OIF, FIB_SADDR | FIB_IIF | FIB_PRESENT),
@@ -307,6 +313,13 @@ impl Compiled {
         };
         attributes.push((1, register));
         self.numbers(name, &attributes);
+    }
+
+    /// Loads a part of what the packet's connection began with.
+    fn original(&mut self, register: u32, key: u32) {
+        self.expression("ct", |out| {
+            out.number(1, register).number(2, key).bytes(3, &[0]);
+        });
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "most fields imply nothing")]

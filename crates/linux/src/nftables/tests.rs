@@ -553,12 +553,28 @@ fn samples(family: Family) -> Vec<(Rule, &'static str)> {
             "meta l4proto tcp dnat ip6 to numgen random mod 2 map { 0 : ::1, 1 : ::2 } : 80",
         ),
         (
-            rule().set(CtMark, random([7_u32.into(), 8_u32.into()])),
-            "ct mark set numgen random mod 2 map { 0 : 7, 1 : 8 }",
+            rule().set(Mark, random([7_u32.into(), 8_u32.into()])),
+            "meta mark set numgen random mod 2 map { 0 : 7, 1 : 8 }",
         ),
         (
-            rule().vmap(CtMark, Map::inline([(1_u32, Verdict::Drop)])),
-            "ct mark vmap { 1 : drop }",
+            rule().vmap(Mark, Map::inline([(1_u32, Verdict::Drop)])),
+            "meta mark vmap { 1 : drop }",
+        ),
+        (
+            rule().ct_invalid().ct_reply().eq(Iif, 0_u32),
+            "ct state invalid ct direction reply iif 0",
+        ),
+        (
+            rule()
+                .tcp()
+                .ip(v4)
+                .eq(OriginalDport, 80_u16)
+                .not_in_subnet(OriginalDaddr, subnet("10.0.0.0/8")),
+            "meta l4proto tcp meta nfproto ipv4 ct original proto-dst 80 ct original ip daddr != 10.0.0.0/8",
+        ),
+        (
+            rule().eq(OriginalDaddr(v6), addr("::1")),
+            "ct original ip6 daddr ::1",
         ),
         (rule().reject_with_reset(), "reject with tcp reset"),
         (rule().reject(), "reject"),

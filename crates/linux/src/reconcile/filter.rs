@@ -15,6 +15,7 @@ use weft_desired::tables::{expose, router_advertisements};
 use weft_desired::{Exposed, HostFilter, Subject, Versioned};
 
 use super::driver::{Outcome, Pace, Reconcile, trouble};
+use super::flows::Rewritten;
 use crate::forward::changes::Changes;
 use crate::forward::{self, ForwardError, Forwarding, ipv4, routers};
 use crate::nftables::{self, Synced, TableWriter};
@@ -26,6 +27,7 @@ pub(super) struct Filter {
     before: HostFilter,
     expose: TableWriter,
     routers: TableWriter,
+    rewritten: Rewritten,
 }
 
 impl Reconcile for Filter {
@@ -53,6 +55,9 @@ impl Reconcile for Filter {
         let mut exposing = Ok(Forwarding::NotFiltered);
         if before.exposed.is_some() || spec.exposed.is_some() {
             exposing = self.translate(spec.exposed.as_ref());
+        }
+        if exposing == Ok(Forwarding::NowAccepted) {
+            self.rewritten.notify_one();
         }
         if exposing.is_err() && spec.exposed.is_none() {
             self.before.exposed = before.exposed;
@@ -95,8 +100,9 @@ impl Reconcile for Filter {
 }
 
 impl Filter {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(rewritten: Rewritten) -> Self {
         Self {
+            rewritten,
             changes: Changes::watch(),
             before: HostFilter::default(),
             expose: TableWriter::new(expose::TABLE),

@@ -3,7 +3,7 @@
 //! ```text
 //!                  ┌─▶ links ───── bridges ──┬─▶ containers
 //!   Kernel::set ───┼─▶ fast datapath ─ VXLAN ┴─▶ MACs ◀── Kernel::place
-//!                  └─▶ filter, three tables, gateways, ranges          all of them ──▶ Report
+//!                  └─▶ filter, three tables, gateways, flows, ranges   all of them ──▶ Report
 //! ```
 //!
 //! Each part implements `Reconcile`, and one loop in `driver` runs it. Each has a thread of its own, because the kernel
@@ -15,6 +15,7 @@ mod containers;
 mod driver;
 mod fast_datapath;
 mod filter;
+mod flows;
 mod gateways;
 mod link_cache;
 mod links;
@@ -52,6 +53,7 @@ use containers::Containers;
 use driver::{Reconcile, Reports, drive};
 use fast_datapath::FastDatapath;
 use filter::Filter;
+use flows::{Flows, Rewritten};
 use gateways::Gateways;
 use links::{Links, Switch, Switches};
 use macs::{FdbQueue, Macs};
@@ -141,6 +143,7 @@ pub struct Kernel {
     taps: watch::Receiver<Taps>,
     /// Each thread holds a receiver.
     running: watch::Sender<()>,
+    rewritten: Rewritten,
 }
 
 impl std::fmt::Debug for Kernel {
@@ -199,6 +202,7 @@ impl Kernel {
             queue: Arc::default(),
             taps,
             running: watch::Sender::new(()),
+            rewritten: Rewritten::default(),
         };
         let (ranges, bridges) = (kernel.feed(|all| &all.ranges), switches.clone());
         let links = |context| Links::new(context, ranges, publish_switches, publish_taps);
@@ -209,14 +213,20 @@ impl Kernel {
         kernel
             .start_part(Part::Containers, |all| &all.containers, containers)
             .await?;
+        let [by_gateways, by_filter, rewritten] = [(); 3].map(|()| kernel.rewritten.clone());
+        let gateways = |context| Gateways::new(context, by_gateways);
         kernel
-            .start_part(Part::Gateways, |all| &all.gateways, Gateways::new)
+            .start_part(Part::Gateways, |all| &all.gateways, gateways)
+            .await?;
+        let flows = |context: Context| Flows::new(context.netlink, rewritten);
+        kernel
+            .start_part(Part::Flows, |all| &all.flows, flows)
             .await?;
         kernel
             .start_part(Part::Ranges, |all| &all.ranges, Ranges)
             .await?;
         kernel
-            .start_part(Part::Filter, |all| &all.filter, |_| Filter::new())
+            .start_part(Part::Filter, |all| &all.filter, |_| Filter::new(by_filter))
             .await?;
         kernel
             .start_table(Part::Policies, |all| &all.policies)
@@ -247,7 +257,9 @@ impl Kernel {
         part: Part,
         field: fn(&Desired) -> &Versioned<R>,
     ) -> Result<(), StartError> {
-        self.start_part(part, field, |_| HostTable::new()).await
+        let rewritten = self.rewritten.clone();
+        self.start_part(part, field, |_| HostTable::new(rewritten))
+            .await
     }
 
     async fn start_part<R: Reconcile<Spec: Default + Send + Sync + 'static>>(
@@ -362,7 +374,7 @@ impl Kernel {
     }
 }
 
-/// Removes the table of services from the containers behind these ports, as far as they are found.
+/// Removes weft's tables from the containers behind these ports, as far as they are found.
 pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>) {
     for (_, location) in netns_lookup::behind(netlink, ports)
         .await
@@ -370,7 +382,9 @@ pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>
     {
         if let Some(ns) = location.open() {
             // A container that cannot be entered keeps a table that leads nowhere.
-            let _ = run_in(&ns, || nftables::delete_table(service::TABLE));
+            let _ = run_in(&ns, || {
+                [service::TABLE, gateway::replies::TABLE].map(nftables::delete_table)
+            });
         }
     }
 }
@@ -381,6 +395,14 @@ pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>
 /// The kernel refuses; the remaining tables stay.
 pub fn remove_tables() -> Result<(), nftables::Error> {
     TABLES.into_iter().try_for_each(nftables::delete_table)
+}
+
+/// Removes the routing rules that the driver makes on the host.
+///
+/// # Errors
+/// The kernel refuses.
+pub async fn remove_routing_rules(netlink: &Netlink) -> Result<(), NetlinkError> {
+    gateways::steer(netlink, BTreeSet::new()).await
 }
 
 /// Makes a value the next version for other parts, unless it is the same as the last.

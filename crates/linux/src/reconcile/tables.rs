@@ -10,7 +10,8 @@ use weft_desired::tables::interlock;
 use weft_desired::{GatewayRules, PolicyRules, ServiceRules, Versioned, gateway, policy, service};
 
 use super::driver::{Outcome, Pace, Reconcile};
-use crate::nftables::{self, Synced, TableWriter};
+use super::flows::Rewritten;
+use crate::nftables::{self, Synced, TableWriter, conntrack};
 
 /// What a table is built from.
 pub(super) trait Rules {
@@ -51,11 +52,13 @@ pub(super) struct HostTable<R: Rules> {
     writer: TableWriter,
     /// Only the table of policies has one.
     interlock: Option<Interlock>,
+    rewritten: Rewritten,
 }
 
 impl<R: Rules> HostTable<R> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(rewritten: Rewritten) -> Self {
         Self {
+            rewritten,
             builder: R::Builder::default(),
             built: (0, None),
             writer: TableWriter::watching(R::TABLE),
@@ -93,6 +96,12 @@ impl<R: Rules> Reconcile for HostTable<R> {
                 "another program changed the nftables table {}: rewriting it",
                 R::TABLE
             );
+        }
+        if R::TABLE != policy::TABLE && matches!(synced, Ok(Synced::Updated | Synced::Repaired)) {
+            self.rewritten.notify_one();
+        }
+        if R::TABLE == service::TABLE && table.is_some() {
+            conntrack::keep_half_closed();
         }
         if let (Some(interlock), Some(_), Ok(_)) = (&mut self.interlock, table, &synced) {
             interlock.set(true);

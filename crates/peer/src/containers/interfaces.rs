@@ -56,7 +56,7 @@ impl Interface {
         self.key.is_some() && self.expected.is_none()
     }
 
-    /// Whether it is on the network that has gateways and services.
+    /// Whether it is on the network that has gateways.
     pub(crate) fn is_on_default_network(&self) -> bool {
         self.network == NetworkKey::Default
     }

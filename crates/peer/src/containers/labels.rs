@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use weft_api::ContainerId;
 use weft_api::policy::{MAX_LABELS, NAMESPACE_LABEL, SetLabels, is_health_only, selectable};
 use weft_api::project::project_of;
+use weft_api::service::HEALTH_LABEL;
 use weft_api::types::{ENDPOINT_PREFIX, is_engine_id};
 use weft_desired::policy::{Labels, PolicyId, namespace};
 
@@ -79,6 +80,22 @@ impl KnownLabels {
         let has_changed = known.engine != engine || known.operator != operator;
         (known.engine, known.operator) = (engine, operator);
         has_changed
+    }
+
+    /// Sets or removes the operator's word on a container's health.
+    pub(super) fn set_health(&mut self, container: &str, health: Option<&String>, now: Instant) {
+        let unknown = Known {
+            engine: None,
+            operator: Labels::new(),
+            since: now,
+        };
+        let operator = &mut self
+            .0
+            .entry(container.to_owned())
+            .or_insert(unknown)
+            .operator;
+        operator.remove(HEALTH_LABEL);
+        operator.extend(health.map(|health| (HEALTH_LABEL.to_owned(), health.clone())));
     }
 
     /// Gives a container's labels to another id by which it is attached, such as that of one of its processes.

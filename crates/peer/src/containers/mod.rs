@@ -7,6 +7,7 @@
 //!
 //! A container is rebuilt only when it changes, and keeps its `Arc` otherwise, so that rules can be built incrementally.
 
+pub(crate) mod declared;
 mod interfaces;
 mod labels;
 pub(crate) mod projects;
@@ -29,6 +30,7 @@ use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_router::networks::Networks;
 use weft_wire::PeerName;
 
+use self::declared::{ADDRESSES_LABEL, Allocator, Declared};
 pub(crate) use self::interfaces::{Interface, Interfaces};
 use self::labels::KnownLabels;
 use self::projects::{Membership, Projects};
@@ -47,6 +49,7 @@ pub(crate) struct Containers {
     pub(crate) interfaces: Interfaces,
     pub(crate) restarts: Restarts,
     pub(crate) wanted: Wanted,
+    pub(crate) declared: Declared,
     labels: KnownLabels,
     projects: Projects,
     /// The interfaces of local containers to networks that are not weft's, by the containers' ports.
@@ -65,6 +68,7 @@ impl Containers {
             interfaces: Interfaces::new(&state.bindings, ports),
             restarts: Restarts::new(state),
             wanted: Wanted::default(),
+            declared: Declared::new(&state.declared_services, now),
             labels: KnownLabels::new(state, now),
             projects: Projects::default(),
             other_links: BTreeMap::new(),
@@ -78,6 +82,7 @@ impl Containers {
         state.bindings = self.interfaces.saved();
         [state.operator_labels, state.engine_labels] = self.labels.saved(!selectors.is_empty());
         self.restarts.save(state);
+        state.declared_services = self.declared.saved();
     }
 
     /// Registers an interface that a container has or is about to get.
@@ -117,6 +122,12 @@ impl Containers {
             self.changed.insert(container.to_string());
         }
         FormerLabels { operator }
+    }
+
+    /// Overrides what its engine says of a local container's health, or ends that.
+    pub(crate) fn set_health(&mut self, container: &str, health: Option<&String>, now: Instant) {
+        self.labels.set_health(container, health, now);
+        self.changed.insert(container.to_owned());
     }
 
     /// The labels of a local container; `None` while they are not known.
@@ -179,18 +190,10 @@ impl Containers {
         self.remote.retain(|(of, _), _| *of != peer);
     }
 
-    /// Rebuilds and publishes the local containers that have changed, and publishes `all` if the selectors have. Returns
-    /// whether any has changed.
-    pub(crate) fn publish(
-        &mut self,
-        selectors: &Selectors,
-        all: bool,
-        mesh: &mut Mesh,
-        now: Instant,
-    ) -> bool {
+    /// Rebuilds the local containers that have changed, and returns their ids.
+    pub(crate) fn rebuild(&mut self) -> BTreeSet<String> {
         let mut ids = self.interfaces.take_changed();
         ids.append(&mut self.changed);
-        let has_changed = !ids.is_empty();
         for id in &ids {
             let built: Vec<_> = self
                 .interfaces
@@ -203,6 +206,36 @@ impl Containers {
                 self.local.insert(id.clone(), built);
             }
         }
+        ids
+    }
+
+    /// As [`Declared::review`].
+    pub(crate) fn review_declared(
+        &mut self,
+        added: impl Fn(&str) -> bool,
+        allocator: &mut impl Allocator,
+        now: Instant,
+    ) -> bool {
+        self.declared.review(
+            [
+                &mut self.local.values().flatten(),
+                &mut self.remote.values(),
+            ],
+            added,
+            allocator,
+            now,
+        )
+    }
+
+    /// Publishes these local containers, or `all` if the selectors have changed.
+    pub(crate) fn publish(
+        &self,
+        mut ids: BTreeSet<String>,
+        selectors: &Selectors,
+        all: bool,
+        mesh: &mut Mesh,
+        now: Instant,
+    ) {
         if all {
             ids.extend(self.local.keys().cloned());
         }
@@ -218,8 +251,12 @@ impl Containers {
                         let addresses = interfaces
                             .iter()
                             .flat_map(|one| one.addresses.iter().copied());
+                        let own = interfaces.first()?.labels.as_ref()?;
+                        let mut labels = filter.apply(own);
+                        labels.remove(ADDRESSES_LABEL);
+                        labels.extend(self.declared.published(own).into_iter().flatten());
                         Some(ContainerEntry {
-                            labels: filter.apply(interfaces.first()?.labels.as_ref()?),
+                            labels,
                             addresses: addresses.take(Binding::MAX_ADDRESSES).collect(),
                         })
                     });
@@ -228,7 +265,6 @@ impl Containers {
                 None => mesh.withdraw(&Topic::Container(id), now),
             }
         }
-        has_changed
     }
 
     /// An interface as selectors see it, with the label for its container's other networks.

@@ -63,8 +63,11 @@ impl Candidacy {
         self.ready_from = own.can.then(|| self.ready_from.unwrap_or(now + wait));
         let counts = |rival: &&Rival| rival.is_ready || rival.can && !self.carries;
         let first = rivals.iter().filter(counts).map(|rival| rival.rank).min();
-        let gave_up =
-            |(rank, _): &(Rank, Instant)| rivals.iter().any(|r| r.rank == *rank && !r.can);
+        let gave_up = |(rank, _): &(Rank, Instant)| {
+            rivals
+                .iter()
+                .any(|r| r.rank.1 == rank.1 && (!r.can || r.rank != *rank))
+        };
         self.before = match first.filter(|first| *first < own.rank) {
             Some(first) => Some((first, now + HOLD)),
             None => self.before.filter(|before| !gave_up(before)),
@@ -96,7 +99,7 @@ mod tests {
     use super::*;
 
     fn rank(place: usize) -> Rank {
-        Rank(place, PeerName::from_bytes([2, 0, 0, 0, 0, 1]))
+        Rank(place, PeerName::from_bytes([2, 0, 0, 0, 0, place as u8]))
     }
 
     fn own(place: usize) -> Own {

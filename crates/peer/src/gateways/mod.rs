@@ -11,6 +11,7 @@
 
 mod candidacy;
 mod handover;
+mod holder;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,17 +19,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tracing::info;
+use weft_api::report::Reach;
 use weft_api::{Cidr, gateway as api};
 use weft_desired::gateway::{Gateway, Rank};
-use weft_desired::policy::Labels;
+use weft_desired::policy::{Container, Labels};
+use weft_desired::service::Service;
 use weft_desired::{GatewayInstance, GatewayStatus, Part, Subject};
 use weft_gossip::{CarrierEntry, Entry, Topic};
 use weft_wire::PeerName;
 
 use self::candidacy::{Candidacy, Own, Rival};
 pub(crate) use self::handover::HandedGateway;
+use self::holder::Holder;
 use crate::kernel::Kernel;
 use crate::mesh::Mesh;
+use crate::objects::Objects;
 use crate::{Failure, Now};
 
 /// How long a gateway's addresses are announced to LAN neighbours after another host had them: an announcement may be lost.
@@ -62,7 +67,8 @@ struct Local {
     /// Until when announcements are sent to neighbours.
     announced_until: Option<Instant>,
     /// When each of the others began or ceased to carry it.
-    heard: BTreeMap<Rank, u64>,
+    heard: BTreeMap<PeerName, u64>,
+    holder: Holder,
 }
 
 impl Gateways {
@@ -99,22 +105,24 @@ impl Gateways {
     ) {
         let mut before = std::mem::take(&mut self.local);
         for gateway in all {
-            let Some(rank) = gateway.rank(mesh.name(), mesh.nickname(mesh.name())) else {
-                continue;
-            };
             let name = &gateway.spec().name;
-            let (mut local, status) = (
-                before.remove(name).unwrap_or_default(),
-                self.status.get(name),
-            );
+            let status = self.status.get(name);
             let rules = kernel
                 .trouble(Part::GatewayRules, &Subject::Host)
                 .map(str::to_owned);
-            local.trouble = status.and_then(|status| status.trouble.clone()).or(rules);
+            let trouble = rules.or_else(|| status?.trouble.clone());
+            let Some(rank) = ranked(gateway, mesh.name(), trouble.as_deref(), mesh) else {
+                continue;
+            };
+            let mut local = Local {
+                trouble,
+                ..before.remove(name).unwrap_or_default()
+            };
             let own = Own {
                 rank,
-                can: status.is_some() && local.trouble.is_none(),
-                has: status.is_some_and(|status| status.has_address),
+                can: status.is_some() && is_able(local.trouble.as_deref()),
+                // Nobody is waited for to give an ingress address up.
+                has: gateway.is_ingress() || status.is_some_and(|status| status.has_address),
             };
             let rivals = if yields {
                 self.rivals(gateway, mesh)
@@ -122,7 +130,11 @@ impl Gateways {
                 Vec::new()
             };
             local.review(gateway, own, &rivals, kernel, now);
-            if status.is_some() {
+            let others = self.within_reach(gateway, mesh).map(|(_, entry)| entry);
+            local
+                .holder
+                .review(local.trouble.as_deref(), others, now.instant);
+            if status.is_some() && !gateway.is_ingress() {
                 mesh.publish(
                     Entry::Carrier(name.clone(), local.entry(now.instant)),
                     now.instant,
@@ -154,12 +166,12 @@ impl Gateways {
     /// The other hosts within reach that may carry a gateway, and since when each does or does not carry it.
     fn rivals(&self, gateway: &Gateway, mesh: &Mesh) -> Vec<(Rival, u64)> {
         let rival = |(peer, entry): (PeerName, &CarrierEntry)| {
-            let rank = gateway.rank(peer, mesh.nickname(peer))?;
+            let trouble = entry.trouble.as_deref();
             Some((
                 Rival {
-                    rank,
-                    can: entry.trouble.is_none(),
-                    is_ready: entry.ready,
+                    rank: ranked(gateway, peer, trouble, mesh)?,
+                    can: is_able(trouble),
+                    is_ready: entry.ready || trouble == Some(GatewayStatus::LAST_RESORT),
                 },
                 entry.since,
             ))
@@ -184,14 +196,36 @@ impl Gateways {
         !self.local.is_empty()
     }
 
+    /// Whether this host is to have a gateway's addresses.
+    pub(crate) fn is_active(&self, gateway: &Gateway) -> bool {
+        self.local
+            .get(&gateway.spec().name)
+            .is_some_and(|local| local.is_active)
+    }
+
+    /// Why this host cannot carry a gateway, if so.
+    pub(crate) fn own_trouble(&self, gateway: &Gateway) -> Option<&str> {
+        self.local.get(&gateway.spec().name)?.trouble.as_deref()
+    }
+
     /// Those of `all` gateways that this host may carry.
-    pub(crate) fn instances(&self, all: &[Arc<Gateway>], now: Instant) -> Vec<GatewayInstance> {
+    pub(crate) fn instances(
+        &self,
+        all: &[Arc<Gateway>],
+        containers: impl Fn() -> Vec<Arc<Container>>,
+        now: Instant,
+    ) -> Vec<GatewayInstance> {
         let instance = |gateway: &Arc<Gateway>| {
             let local = self.local.get(&gateway.spec().name)?;
             Some(GatewayInstance {
                 gateway: gateway.clone(),
                 is_active: local.is_active,
                 announces: local.announced_until.is_some_and(|until| now < until),
+                probes: !local.holder.may_be_rival(now),
+                users: match (local.is_active, gateway.spec().address, gateway.inner()) {
+                    (true, Some(_), Some(_)) => gateway.users(&containers()).collect(),
+                    _ => Vec::new(),
+                },
             })
         };
         all.iter().filter_map(instance).collect()
@@ -204,7 +238,7 @@ impl Gateways {
                 && self
                     .status
                     .get(name)
-                    .is_none_or(|status| status.trouble.is_none())
+                    .is_none_or(|status| is_able(status.trouble.as_deref()))
         };
         all.iter()
             .filter(|gateway| has_uplink(&gateway.spec().name))
@@ -235,7 +269,11 @@ impl Gateways {
 
     /// What is wrong with a gateway.
     pub(crate) fn trouble(&self, gateway: &Gateway, mesh: &Mesh) -> Vec<String> {
-        let (spec, is_carried) = (gateway.spec(), self.carrier(gateway, mesh).is_some());
+        let (spec, carrier) = (
+            gateway.spec(),
+            self.carrier(gateway, mesh).map(|carrier| carrier.peer),
+        );
+        let is_carried = carrier.is_some();
         let mut trouble = Vec::new();
         if !is_carried {
             trouble.push("no host carries it".to_owned());
@@ -249,37 +287,55 @@ impl Gateways {
             let others = self
                 .within_reach(gateway, mesh)
                 .map(|(peer, entry)| (peer, &entry.trouble));
-            let unable = |(peer, why): (PeerName, &Option<String>)| {
-                Some(format!(
-                    "{} cannot carry it: {}",
-                    mesh.nickname(peer),
-                    why.as_ref()?
-                ))
-            };
-            trouble.extend(
-                own.into_iter()
-                    .chain(others)
-                    .filter_map(unable)
-                    .take(MAX_NAMED),
-            );
-        }
-        let nicknames = mesh.nicknames();
-        for host in &spec.hosts {
-            match nicknames
+            let all: Vec<_> = own.into_iter().chain(others).collect();
+            // Where all go by their default routes, that is the way.
+            let has_better = all
                 .iter()
-                .find(|(name, nickname)| *nickname == host || name.to_string() == *host)
-            {
-                None => trouble.push(format!(
-                    "no host {host} is known: `weft status peers` lists the known hosts"
-                )),
-                Some((name, _)) if mesh.reach(*name) == weft_api::report::Reach::Unreachable => {
-                    trouble.push(format!("{host} is not connected"));
-                }
-                Some(_) => {}
-            }
+                .any(|(peer, why)| Some(*peer) == carrier && why.is_none());
+            let unable = |(peer, why): (PeerName, &Option<String>)| {
+                let why = why
+                    .as_deref()
+                    .filter(|why| has_better || !is_able(Some(why)))?;
+                Some(format!("{} cannot carry it: {why}", mesh.nickname(peer)))
+            };
+            trouble.extend(all.into_iter().filter_map(unable).take(MAX_NAMED));
         }
+        trouble.extend(missing_hosts(&spec.hosts, mesh));
         trouble
     }
+}
+
+/// What is wrong with those of these hosts that are unknown or out of reach.
+pub(crate) fn missing_hosts(hosts: &[String], mesh: &Mesh) -> Vec<String> {
+    let nicknames = mesh.nicknames();
+    let missing = |host: &String| match nicknames
+        .iter()
+        .find(|(name, nickname)| *nickname == host || name.to_string() == *host)
+    {
+        None => Some(format!(
+            "no host {host} is known: `weft status peers` lists the known hosts"
+        )),
+        Some((name, _)) => {
+            (mesh.reach(*name) == Reach::Unreachable).then(|| format!("{host} is not connected"))
+        }
+    };
+    hosts.iter().filter_map(missing).collect()
+}
+
+/// Whether a host that reports this can carry a gateway, if only as a last resort.
+fn is_able(trouble: Option<&str>) -> bool {
+    trouble.is_none_or(|why| why == GatewayStatus::LAST_RESORT)
+}
+
+/// A host's rank, with the last resorts behind all others.
+fn ranked(gateway: &Gateway, peer: PeerName, trouble: Option<&str>, mesh: &Mesh) -> Option<Rank> {
+    let Rank(place, peer) = gateway.rank(peer, mesh.nickname(peer))?;
+    let behind = if trouble == Some(GatewayStatus::LAST_RESORT) {
+        gateway.spec().hosts.len() + 1
+    } else {
+        0
+    };
+    Some(Rank(place + behind, peer))
 }
 
 impl Local {
@@ -297,7 +353,7 @@ impl Local {
         let mut has_moved = carries && !carried;
         for (rival, since) in rivals {
             // It may have carried the gateway while it was out of reach, and neighbours believe so still.
-            has_moved |= self.heard.insert(rival.rank, *since) != Some(*since);
+            has_moved |= self.heard.insert(rival.rank.1, *since) != Some(*since);
         }
         if has_moved {
             self.announced_until = Some(now.instant + ANNOUNCE_TIME);
@@ -325,7 +381,8 @@ impl Local {
 
     fn entry(&self, now: Instant) -> CarrierEntry {
         CarrierEntry {
-            ready: self.candidacy.is_ready(now),
+            // Release 0.2.0 would step back for a last resort that is ready, which steps back for it.
+            ready: self.candidacy.is_ready(now) && self.trouble.is_none(),
             carries: self.candidacy.carries(),
             since: self.since,
             trouble: self.trouble.clone(),
@@ -344,15 +401,46 @@ pub(crate) fn routes(
         .iter()
         .filter(|gateway| labels.is_some_and(|labels| gateway.user(labels, addresses).is_some()))
     {
-        for to in &gateway.spec().to {
-            routes.entry(*to).or_insert(gateway.inner().addr());
+        for (to, inner) in gateway
+            .spec()
+            .to
+            .iter()
+            .filter_map(|to| Some((*to, gateway.inner()?)))
+        {
+            routes.entry(to).or_insert(inner.addr());
         }
     }
     routes
 }
 
-/// Refuses a gateway whose outer address is one at which some host is connected to.
-pub(crate) fn ensure_free_address(gateway: &Gateway, mesh: &Mesh) -> Result<(), Failure> {
+/// Refuses an outer address at which some host is connected to, or that a service and something else would share.
+pub(crate) fn ensure_free_address(
+    gateway: &Gateway,
+    objects: &Objects,
+    mesh: &Mesh,
+) -> Result<(), Failure> {
+    let floating = objects
+        .all::<Service>()
+        .filter_map(|it| Gateway::floating(&it.spec().name, it.publication()?));
+    let gateways = objects
+        .all::<Gateway>()
+        .filter(|_| gateway.inner().is_none());
+    let mut others = floating
+        .map(Arc::new)
+        .chain(gateways)
+        .filter(|other| other.spec().name != gateway.spec().name);
+    if let Some(other) = others.find(|other| {
+        other
+            .spec()
+            .address
+            .is_some_and(|addr| Some(addr) == gateway.spec().address)
+    }) {
+        let error = format!(
+            "{} has this address already",
+            other.spec().name.replace(':', " ")
+        );
+        return Err(Failure::taken(error).hint("choose a free address of the hosts' LAN"));
+    }
     let links = mesh.links();
     let mut all = links
         .published()
@@ -362,7 +450,7 @@ pub(crate) fn ensure_free_address(gateway: &Gateway, mesh: &Mesh) -> Result<(), 
             "the host {} has this address itself",
             mesh.nickname(owner)
         ))
-        .hint("give the gateway a free address of the hosts' LAN")),
+        .hint("choose a free address of the hosts' LAN")),
         None => Ok(()),
     }
 }

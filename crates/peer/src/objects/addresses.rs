@@ -1,14 +1,16 @@
 //! The addresses that objects have in the network. The peer that owns their part of the range holds them, so that no
 //! container gets one: the host that created an object may be gone for good.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use tracing::debug;
+use weft_api::Cidr;
 use weft_gossip::Kind;
 use weft_ipam::{Addr, ContainerId, Pools, RequestId};
 
-use super::Objects;
+use crate::convert;
 use crate::outbox::Outbox;
 
 /// The id under which an object's addresses are held.
@@ -22,23 +24,74 @@ pub(crate) fn is_holder(id: &str) -> bool {
     kind.is_some_and(|(kind, _)| Kind::ALL.iter().any(|known| known.to_string() == kind))
 }
 
-/// The addresses whose objects were gone at the last review.
+/// The addresses that this peer holds for something other than a container.
 #[derive(Debug, Default)]
 pub(crate) struct Reservations {
+    /// Those that nothing wanted at the last review.
     orphans: BTreeSet<(String, Addr)>,
+    /// Those of the objects in force.
+    of_objects: BTreeSet<(String, Cidr)>,
+    /// The requests since then, by holder and subnet.
+    asked: BTreeMap<(String, Cidr), RequestId>,
 }
 
 impl Reservations {
-    /// Claims the addresses of objects in this host's part of the range, and frees those of removed ones.
+    /// The address that a holder has in a subnet. If it has none, one is asked for.
+    pub(crate) fn obtain(
+        &mut self,
+        holder: String,
+        subnet: Cidr,
+        ipam: &mut Pools,
+        outbox: &mut Outbox,
+        now: Instant,
+    ) -> Option<Cidr> {
+        let id = ContainerId::new(&holder);
+        let mut held = ipam
+            .lookup(&id)
+            .into_iter()
+            .map(|(addr, prefix)| convert::cidr(addr, prefix));
+        let held = held.find(|held| held.subnet() == subnet);
+        if let (None, Entry::Vacant(unasked), Ok(subnet)) = (
+            held,
+            self.asked.entry((holder, subnet)),
+            convert::subnet(subnet),
+        ) {
+            ipam.allocate(
+                *unasked.insert(RequestId(outbox.ticket().0)),
+                id,
+                Some(subnet),
+                now,
+            );
+        }
+        held
+    }
+
+    /// Frees the addresses that objects have given up, so that they can be asked for again at once.
+    pub(crate) fn follow(
+        &mut self,
+        of_objects: BTreeSet<(String, Cidr)>,
+        ipam: &mut Pools,
+        now: Instant,
+    ) {
+        for (id, cidr) in self.of_objects.difference(&of_objects) {
+            // Most are held by other peers.
+            let _ = ipam.free(&ContainerId::new(id), cidr.addr().into(), now);
+        }
+        self.of_objects = of_objects;
+    }
+
+    /// Claims the `wanted` addresses in this host's part of the range, frees all others, and lets requests be made again.
     pub(crate) fn review(
         &mut self,
-        objects: &Objects,
+        wanted: impl Iterator<Item = (String, Cidr)>,
         ipam: &mut Pools,
         outbox: &mut Outbox,
         now: Instant,
     ) {
-        let wanted: BTreeMap<(String, Addr), u8> = objects
-            .addresses()
+        for request in std::mem::take(&mut self.asked).into_values() {
+            ipam.cancel(request);
+        }
+        let wanted: BTreeMap<(String, Addr), u8> = wanted
             .map(|(holder, cidr)| ((holder, cidr.addr().into()), cidr.prefix()))
             .collect();
         let orphans: BTreeSet<(String, Addr)> = ipam

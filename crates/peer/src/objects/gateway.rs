@@ -24,6 +24,6 @@ impl Object for Gateway {
     }
 
     fn addresses(&self) -> Vec<Cidr> {
-        vec![self.inner()]
+        self.inner().into_iter().collect()
     }
 }

@@ -186,7 +186,7 @@ impl Objects {
     }
 
     /// The addresses of all objects, each with the id under which it is held.
-    fn addresses(&self) -> impl Iterator<Item = (String, Cidr)> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = (String, Cidr)> {
         self.stored().flat_map(|(kind, id, stored)| {
             let all = stored.object.iter().flat_map(|object| &object.addresses);
             all.map(move |cidr| (addresses::holder(kind, id), *cidr))

@@ -1,6 +1,9 @@
 //! Services as shared objects, and their names.
 
+use std::sync::Arc;
+
 use weft_api::Cidr;
+use weft_api::service::Definition;
 use weft_desired::service::Service;
 use weft_dns::{Domain, FixedNames, Name};
 use weft_gossip::Kind;
@@ -18,7 +21,11 @@ impl Object for Service {
 
     fn encode(&self) -> String {
         // Every field can be represented in JSON.
-        serde_json::to_string(self.spec()).unwrap_or_default()
+        let definition = Definition {
+            service: self.spec().clone(),
+            publish: self.publication().cloned(),
+        };
+        serde_json::to_string(&definition).unwrap_or_default()
     }
 
     fn decode(manifest: &str) -> Option<Self> {
@@ -31,17 +38,19 @@ impl Object for Service {
 }
 
 /// Refuses a service that would take the address of another.
-pub(crate) fn ensure_own_address(service: &Service, objects: &Objects) -> Result<(), Failure> {
-    let before = objects.get::<Service>(&service.spec().name);
-    for other in objects
-        .all::<Service>()
+pub(crate) fn ensure_own_address(service: &Service, all: &[Arc<Service>]) -> Result<(), Failure> {
+    let before = all
+        .iter()
+        .find(|other| other.spec().name == service.spec().name);
+    for other in all
+        .iter()
         .filter(|other| other.spec().name != service.spec().name)
     {
         // Networks that were joined may both have one. Whoever has it already keeps it.
         let had_it = before
             .as_ref()
-            .is_some_and(|before| before.shares(&other).is_some());
-        if let Some(addr) = service.shares(&other).filter(|_| !had_it) {
+            .is_some_and(|before| before.shares(other).is_some());
+        if let Some(addr) = service.shares(other).filter(|_| !had_it) {
             let error = format!("{addr} is the address of the service {}", other.spec().name);
             return Err(
                 Failure::taken(error).hint("leave out --address, and the service gets a free one")
@@ -51,9 +60,54 @@ pub(crate) fn ensure_own_address(service: &Service, objects: &Objects) -> Result
     Ok(())
 }
 
+/// Refuses a service that would publish the router's port, or one that another publishes at the same place.
+pub(crate) fn ensure_own_ports(
+    service: &Service,
+    objects: &Objects,
+    router_port: u16,
+) -> Result<(), Failure> {
+    let Some(own) = service.publication() else {
+        return Ok(());
+    };
+    if own.address.is_none() && own.ports.iter().any(|port| port.port == router_port) {
+        return Err(
+            Failure::taken(format!("{router_port} is the routers' port")).hint("publish another"),
+        );
+    }
+    for other in objects
+        .all::<Service>()
+        .filter(|other| other.spec().name != service.spec().name)
+    {
+        let (Some(its), name) = (
+            other
+                .publication()
+                .filter(|its| its.address.or(own.address).is_none()),
+            &other.spec().name,
+        ) else {
+            continue;
+        };
+        let share_hosts = own.hosts.is_empty()
+            || its.hosts.is_empty()
+            || own.hosts.iter().any(|host| its.hosts.contains(host));
+        let mut ports = own.ports.iter().filter(|_| share_hosts);
+        if let Some(port) = ports.find(|port| {
+            its.ports
+                .iter()
+                .any(|it| (it.protocol, it.port) == (port.protocol, port.port))
+        }) {
+            let error = format!(
+                "the service {name} publishes {}/{} already",
+                port.port, port.protocol
+            );
+            return Err(Failure::taken(error).hint("publish another port, or on other hosts"));
+        }
+    }
+    Ok(())
+}
+
 /// The names and addresses of all services.
-pub(crate) fn names(objects: &Objects, domain: &Domain) -> FixedNames {
-    let names = objects.all::<Service>().filter_map(|service| {
+pub(crate) fn names(all: &[Arc<Service>], domain: &Domain) -> FixedNames {
+    let names = all.iter().filter_map(|service| {
         let name = Name::new(&service.spec().name, domain).ok()?;
         Some((
             name,

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use weft_api::survey::{Located, Place};
 use weft_api::{ContainerId, gateway, restart, types as api};
 use weft_desired::policy::Labels;
+use weft_desired::service::Service;
 use weft_desired::{Desired, Part, Subject};
 use weft_dns::NameTable;
 use weft_gossip::{Kind, Revision};
@@ -19,7 +20,9 @@ use weft_router::networks::Networks;
 use weft_wire::{Network, NetworkKey, PeerName};
 
 pub use self::report::Counters;
-pub use self::views::{GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceView};
+pub use self::views::{
+    GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView,
+};
 pub(crate) use self::warnings::Warnings;
 use crate::objects::password;
 use crate::{Config, Failure, Key, Mesh, Object, Peer, convert, gateways};
@@ -65,6 +68,16 @@ impl Peer {
     /// An object, by its id.
     pub fn object<T: Object>(&self, id: &str) -> Option<std::sync::Arc<T>> {
         self.objects.get(id)
+    }
+
+    /// A service, whether it was added or is declared.
+    pub fn service(&self, name: &str) -> Option<std::sync::Arc<Service>> {
+        self.derived
+            .selectors
+            .services
+            .iter()
+            .find(|service| service.spec().name == name)
+            .cloned()
     }
 
     /// The revisions of all objects, tombstones included.
@@ -293,11 +306,7 @@ impl Peer {
 
     /// Whether a local container has the table of services, if there are any, as of this `version` of the desired containers.
     pub fn reaches_services(&self, container: &ContainerId, version: u64) -> bool {
-        let mut interfaces = self
-            .containers
-            .interfaces
-            .of(container.as_str())
-            .filter(|one| one.is_on_default_network());
+        let mut interfaces = self.containers.interfaces.of(container.as_str());
         let has_table = |port: &String| {
             self.kernel
                 .trouble(Part::Containers, &Subject::Services(port.clone()))

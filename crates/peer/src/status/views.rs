@@ -1,7 +1,7 @@
 //! Snapshots of policies, gateways and services with the containers that they may select. They are cheap to take, and can
 //! be examined on another thread: there may be thousands of each.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use weft_desired::service::Service;
 use weft_desired::{Part, ServiceRules, Subject};
 
 use crate::Peer;
+use crate::services::floating;
 
 /// The policies in force.
 #[derive(Debug)]
@@ -65,11 +66,24 @@ pub struct GatewayState {
 /// The services.
 #[derive(Debug)]
 pub struct ServiceView {
-    /// Each with the time when it was applied, Unix seconds.
-    pub services: Vec<(Arc<Service>, u64)>,
+    /// In the order of their names.
+    pub services: Vec<ServiceState>,
     /// The containers that may be their backends.
     pub rules: ServiceRules,
     /// Which clients on this host do not reach them, and why.
+    pub trouble: Vec<String>,
+}
+
+/// A service and its status.
+#[derive(Debug)]
+pub struct ServiceState {
+    /// The service.
+    pub service: Arc<Service>,
+    /// When it was applied, Unix seconds; none if containers declare it.
+    pub since: Option<u64>,
+    /// Who has its floating address.
+    pub carrier: Option<Carrier>,
+    /// What is wrong with its way in.
     pub trouble: Vec<String>,
 }
 
@@ -113,8 +127,20 @@ impl Peer {
 
     /// A snapshot of the services.
     pub fn service_view(&self) -> ServiceView {
+        let since: BTreeMap<_, _> = self
+            .objects
+            .dated::<Service>()
+            .map(|(it, since)| (it.spec().name.clone(), since))
+            .collect();
+        let state = |service: Arc<Service>| ServiceState {
+            since: since.get(&service.spec().name).copied(),
+            carrier: floating(&service)
+                .and_then(|floating| self.gateways.carrier(&floating, &self.mesh)),
+            trouble: self.publication_trouble(&service),
+            service,
+        };
         ServiceView {
-            services: self.objects.dated().collect(),
+            services: self.all_services().into_iter().map(state).collect(),
             rules: self.service_rules(),
             trouble: self.service_trouble(),
         }

@@ -140,7 +140,13 @@ impl Peer {
     pub(super) fn own_warnings(&self, now: Now) -> Vec<String> {
         let (mesh, selectors) = (&self.mesh, &self.derived.selectors);
         let mut warnings = self.warnings.lasting.clone();
-        for part in [Part::Filter, Part::Links, Part::Containers, Part::Ranges] {
+        for part in [
+            Part::Filter,
+            Part::Links,
+            Part::Containers,
+            Part::Flows,
+            Part::Ranges,
+        ] {
             let troubles = self
                 .kernel
                 .troubles(part)
@@ -174,6 +180,14 @@ impl Peer {
                 .filter_map(|service| overshadowed(service, selectors.services.iter())),
         );
         warnings.extend(self.service_trouble());
+        warnings.extend_from_slice(&self.containers.declared.warnings);
+        for service in &selectors.services {
+            let trouble = self.publication_trouble(service).join("; ");
+            warnings.extend(
+                (!trouble.is_empty())
+                    .then(|| format!("service {}: {trouble}", service.spec().name)),
+            );
+        }
         warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
         warnings.extend((!self.config.mesh.password).then(|| OPEN_WARNING.to_owned()));
         warnings.extend(self.config.copied_state.as_ref().map(|path| {

@@ -194,6 +194,11 @@ impl BindingView {
         self.sole.iter().map(|((_, addr), (_, mac))| (*addr, *mac))
     }
 
+    /// Every address with its network, in no order.
+    pub fn networks(&self) -> impl Iterator<Item = (IpAddr, Network)> {
+        self.sole.keys().map(|(network, addr)| (*addr, *network))
+    }
+
     /// Whether both were taken without a change in between.
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.sole, &other.sole)

@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 use serde_json::json;
+use weft_wire::Network;
 
 use super::*;
 use crate::nft::{Change, diff};
@@ -55,24 +56,25 @@ fn connections_are_spread_by_family_and_refused_where_nobody_serves() {
     ];
     assert_eq!(table.chains["to_web_ip"].rules, expected);
     assert_eq!(table.chains["to_web_ip6"].rules, expected[1..]);
-    assert_eq!(builder.marks(), [].into());
     assert_eq!(builder.build(&rules(&[], &backends)), None);
 }
 
 #[test]
-fn udp_flows_are_marked_by_their_backend() {
-    let dns = json!({ "ports": [{ "protocol": "udp", "port": 53, "target": 5353 }] });
-    let backends = [backend("web", "healthy", &["10.32.0.1", "fd57::"])];
-    let mut builder = Builder::default();
-    let table = builder.build(&rules(&[dns], &backends)).unwrap();
-    assert_eq!(builder.marks(), [1, 0x0a20_0001].into());
-    let rule = Rule::new().udp().eq(Field::Dport, 53_u16);
-    let by_mark = Source::Map(Field::CtMark, Map::inline([(1_u32, addr("fd57::"))]));
-    let expected = [
-        rule.clone().set(Field::CtMark, at_random(&[1_u32])),
-        rule.dnat(Ip::V6, by_mark, 5353),
-    ];
-    assert_eq!(table.chains["to_web_ip6"].rules[..2], expected);
+fn a_client_gets_the_backends_of_its_own_networks() {
+    let (blue, red) = (Network::from_bytes([7; 3]), Network::from_bytes([8; 3]));
+    let mut all = rules(
+        &[json!({})],
+        &["10.32.0.1", "10.32.0.2"].map(|addr| backend("web", "healthy", &[addr])),
+    );
+    all.elsewhere.insert(addr("10.32.0.2"), blue);
+    let backends = |networks: &[Network]| {
+        let rules = all.on(&networks.iter().copied().collect());
+        Some(balance(rules.services.first()?, &rules.reached, &rules.lost).backends)
+    };
+    assert_eq!(backends(&[Network::DEFAULT]), Some(vec![addr("10.32.0.1")]));
+    assert_eq!(backends(&[blue]), Some(vec![addr("10.32.0.2")]));
+    assert_eq!(backends(&[Network::DEFAULT, blue]).unwrap().len(), 2);
+    assert_eq!(backends(&[red]), None);
 }
 
 #[test]
@@ -150,11 +152,10 @@ proptest! {
                 services: services.values().cloned().collect(),
                 reached: of(true),
                 lost: of(false),
-                is_complete: true,
+                ..ServiceRules::default()
             };
             let mut fresh = Builder::default();
             prop_assert_eq!(builder.build(&rules), fresh.build(&rules));
-            prop_assert_eq!(builder.marks(), fresh.marks());
         }
     }
 }

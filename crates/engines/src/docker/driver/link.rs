@@ -18,7 +18,7 @@ use weft_linux::{Netlink, NetlinkError};
 use weft_wire::MacAddr;
 
 use super::PluginError;
-use crate::attach::{HOST_PREFIX, pairs};
+use crate::attach::{HOST_PREFIX, overlap, pairs};
 
 /// What the container's ends begin with while they are on the host.
 const GUEST_PREFIX: &str = "weftpg";
@@ -91,12 +91,21 @@ impl Ends {
         let Some(note) = links.note(&self.host).await? else {
             return Ok(None);
         };
-        let addresses = noted_addresses(&note).collect();
+        let addresses: Vec<Cidr> = noted_addresses(&note).collect();
         if sandbox.is_empty() {
             return Ok(Some((false, addresses)));
         }
         let of_sandbox = format!("{sandbox} ");
         let ends = links.list_noted(&of_sandbox).await?;
+        for end in ends.iter().filter(|end| **end != self.host) {
+            // dockerd would refuse the second route, and not say what to do.
+            let other = links.note(end).await?.unwrap_or_default();
+            if let Some(has) =
+                noted_addresses(&other).find(|has| addresses.iter().any(|new| overlap(*has, *new)))
+            {
+                return Err(PluginError::NetworksOverlap(has.subnet()));
+            }
+        }
         if !note.starts_with(&of_sandbox) {
             let note = format!("{of_sandbox}{note}");
             links.set_note(&self.host, &note).await?;

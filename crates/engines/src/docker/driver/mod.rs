@@ -168,6 +168,10 @@ pub(crate) enum PluginError {
         "weft: the container has {0} already, on an interface that Docker did not make, and cannot be in that subnet twice: `weft dns-add CONTAINER -h NAME` gives it a further name there"
     )]
     SameSubnet(weft_api::Cidr),
+    #[error(
+        "weft: two of the container's networks have the subnet {0}: give each its own, with `--subnet`, or in Compose with `ipam: {{config: [{{subnet: …}}]}}`"
+    )]
+    NetworksOverlap(weft_api::Cidr),
     #[error("weft: {0:?} cannot be the id of an endpoint")]
     Endpoint(String),
     #[error("weft: {0:?} is not a MAC")]

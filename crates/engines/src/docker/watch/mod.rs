@@ -76,6 +76,8 @@ enum Leftover<'a> {
 struct RecentEvents {
     /// Containers that ended a moment ago, and when we heard it.
     ended: BTreeMap<ContainerId, Instant>,
+    /// The signals that containers were sent since they started.
+    signals: BTreeSet<(ContainerId, i32)>,
     /// Renamed containers and their former names.
     renamed: Vec<(ContainerId, String)>,
 }
@@ -112,7 +114,11 @@ impl Watch {
         let news = Arc::clone(&self.news);
         let on_event = |event| {
             if let Ok(mut news) = news.lock() {
+                if let Event::Began(id) | Event::Ended(id) = &event {
+                    news.signals.retain(|(signalled, _)| signalled != id);
+                }
                 match event {
+                    Event::Signalled(id, signal) => drop(news.signals.insert((id, signal))),
                     Event::Ended(id) => drop(news.ended.insert(id, Instant::now())),
                     Event::Began(id) => drop(news.ended.remove(&id)),
                     Event::Renamed(id, before) => news.renamed.push((id, before)),
@@ -171,12 +177,11 @@ impl Watch {
         for container in &mut seen {
             container.running &= !ended.contains(&container.id);
         }
-        let renamed = self
-            .news
-            .lock()
-            .map(|mut news| std::mem::take(&mut news.renamed));
         let names = &mut self.naming;
-        names.learn_former(renamed.unwrap_or_default());
+        if let Ok(mut news) = self.news.lock() {
+            names.learn_former(std::mem::take(&mut news.renamed));
+            names.signals.clone_from(&news.signals);
+        }
         names
             .follow(&self.router, docker, &report, &seen, &ends, &attached)
             .await?;

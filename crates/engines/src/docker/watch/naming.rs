@@ -3,11 +3,12 @@
 //! For containers on the plugin's networks we own all names, and reconcile them fully. Other containers' names were
 //! registered when they were attached and may be user-chosen, so only Docker's changes are applied to them.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use tracing::warn;
-use weft_api::service::HEALTH_LABEL;
+use weft_api::service::{HEALTH_LABEL, STOPPING};
 use weft_api::{CallError, Client, ContainerId, Report};
 
 use super::claims;
@@ -17,6 +18,8 @@ use crate::calls::{add_name, own_names, remove_names};
 use crate::docker::driver::host_end;
 use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer};
 
+const SIGKILL: i32 = 9;
+const SIGTERM: i32 = 15;
 /// How much of an endpoint's id is in the id of its names' holder.
 const SHORT: usize = 12;
 
@@ -48,6 +51,10 @@ pub(super) struct Naming {
     before: BTreeMap<ContainerId, Vec<String>>,
     /// What containers were called before they were renamed since.
     former: BTreeMap<ContainerId, Vec<String>>,
+    /// The signals that containers were sent since they started.
+    pub(super) signals: BTreeSet<(ContainerId, i32)>,
+    /// The stop signals of those running containers that have chosen one.
+    stop_signals: BTreeMap<ContainerId, i32>,
     /// The health last reported to the router, by the containers' ids there.
     health: BTreeMap<String, String>,
     /// Names that the router rejected, so that each is logged once.
@@ -149,14 +156,24 @@ impl Naming {
             };
             let itself = (seen.id.to_string(), attached.contains(seen.id.as_str()));
             let interfaces = seen.endpoints.iter().map(endpoint).chain([itself]);
+            let mut labels = Cow::Borrowed(&called.labels);
+            let stop = self.stop_signals.get(&seen.id).copied().unwrap_or(SIGTERM);
+            if [stop, SIGKILL]
+                .into_iter()
+                .any(|signal| self.signals.contains(&(seen.id.clone(), signal)))
+            {
+                labels
+                    .to_mut()
+                    .insert(HEALTH_LABEL.to_owned(), STOPPING.to_owned());
+            }
             for (id, is_ours) in interfaces {
-                let health = called.labels.get(HEALTH_LABEL).filter(|_| is_ours);
-                let is_news = health.is_some() && self.health.get(&id) != health;
+                let health = labels.get(HEALTH_LABEL).filter(|_| is_ours);
+                let is_news = is_ours && self.health.get(&id) != health;
                 if is_news || report.unlabelled.contains(&id) {
                     let Ok(container) = ContainerId::new(&id) else {
                         continue;
                     };
-                    let labels = Some(called.labels.clone());
+                    let labels = Some(labels.clone().into_owned());
                     if let Err(error) = router.set_labels(&container, labels, None).await {
                         warn!(container = id, %error, "the labels of a container cannot be registered");
                         continue;
@@ -180,7 +197,11 @@ impl Naming {
             let names = match self.called.remove(container) {
                 Some(names) => names,
                 None => match docker.inspect(container.id.as_str()).await {
-                    Ok(found) => found.names,
+                    Ok(found) => {
+                        self.stop_signals
+                            .extend(found.stop_signal.map(|signal| (found.id, signal)));
+                        found.names
+                    }
                     // It ended meanwhile.
                     Err(DockerError::NoContainer(_)) => continue,
                     Err(error) => return Err(error.into()),
@@ -188,6 +209,8 @@ impl Naming {
             };
             called.insert(container.clone(), names);
         }
+        self.stop_signals
+            .retain(|id, _| called.keys().any(|container| container.id == *id));
         self.called = called;
         Ok(())
     }

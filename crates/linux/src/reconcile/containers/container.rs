@@ -7,9 +7,10 @@ use std::time::Duration;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use tokio::time::Instant;
 use tracing::info;
-use weft_desired::{OtherLink, service};
+use weft_desired::OtherLink;
+use weft_desired::gateway::replies;
 
-use super::Services;
+use super::services::{Client, Services};
 use super::setting::Setting;
 use crate::Netlink;
 use crate::attach::restore::{Place, Restored, remove_lost, restore};
@@ -20,7 +21,7 @@ use crate::links::{group_at, group_of, master_of, note_at, peer_namespace_of, pe
 use crate::netlink::attribute;
 use crate::netns::{NetNs, Tour};
 use crate::netns_lookup::Location;
-use crate::nftables::{self, Batches, TableWriter};
+use crate::nftables::{Batches, TableWriter};
 use crate::reconcile::backoff::RepairBackoff;
 use crate::reconcile::links::Switches;
 
@@ -89,11 +90,8 @@ pub(super) struct Container {
     /// Whether its link was made again, and the new one has not been seen yet.
     is_reattached: bool,
     backoff: RepairBackoff,
-    writer: TableWriter,
-    /// The services that were written last.
-    written: Option<Arc<Services>>,
-    /// The marks that they no longer give, whose flows the kernel still tracks.
-    retired_marks: Vec<u32>,
+    client: Client,
+    replies: TableWriter,
 }
 
 impl Container {
@@ -111,9 +109,8 @@ impl Container {
             whole: None,
             is_reattached: false,
             backoff: RepairBackoff::default(),
-            writer: TableWriter::new(service::TABLE),
-            written: None,
-            retired_marks: Vec::new(),
+            client: Client::new(),
+            replies: TableWriter::new(replies::TABLE),
             port,
         }
     }
@@ -220,10 +217,11 @@ impl Container {
         }
         self.entered = Some(Instant::now());
         if let Some(services) = self.services.due().cloned() {
-            let written = self.write_services(&services, batches);
+            let written = self.client.write(&services, batches);
+            let is_empty = services.table.is_none() && written != Ok(true);
             self.services.note(
-                written.map_err(|error| error.to_string()),
-                services.table.is_none(),
+                written.map(drop).map_err(|error| error.to_string()),
+                is_empty,
             );
         }
         if !visit.other_links && self.routes.due().is_none() {
@@ -242,11 +240,17 @@ impl Container {
             }
         }
         if let Some(desired) = self.routes.due() {
-            let written = gateway_routes::replace(&there, desired).await;
-            self.routes.note(
-                written.map_err(|error| error.to_string()),
-                desired.is_empty(),
-            );
+            let written = match gateway_routes::replace(&there, desired).await {
+                Ok(needs_marks) => {
+                    let table = needs_marks.then(|| Arc::new(replies::table()));
+                    self.replies
+                        .sync_shared(table.as_ref(), batches)
+                        .map(drop)
+                        .map_err(|error| error.to_string())
+                }
+                Err(error) => Err(error.to_string()),
+            };
+            self.routes.note(written, desired.is_empty());
         }
     }
 
@@ -261,32 +265,15 @@ impl Container {
         }
     }
 
-    fn write_services(
-        &mut self,
-        services: &Arc<Services>,
-        batches: &Batches,
-    ) -> Result<(), nftables::Error> {
-        if !services.is_complete && self.written.is_none() && nftables::exists(service::TABLE) {
-            return Ok(());
-        }
-        self.writer.sync_shared(services.table.as_ref(), batches)?;
-        if let Some(before) = self.written.replace(services.clone()) {
-            self.retired_marks
-                .extend(before.marks.difference(&services.marks));
-        }
-        Ok(())
-    }
-
-    /// Has the kernel forget the flows to backends that are gone: a client with a fixed source port would keep sending there.
-    pub(super) fn forget_flows(&mut self, tour: &Tour) {
-        let marks = std::mem::take(&mut self.retired_marks);
+    /// Has its tracked flows follow the table of services that was written.
+    pub(super) fn sweep_flows(&mut self, tour: &Tour) {
         let ns = self
             .location
             .as_ref()
-            .filter(|_| !marks.is_empty())
+            .filter(|_| !self.client.is_swept())
             .and_then(Location::open);
         if ns.is_some_and(|ns| tour.enter(&ns).is_ok()) {
-            marks.into_iter().for_each(nftables::forget_flows);
+            self.client.sweep();
         }
     }
 

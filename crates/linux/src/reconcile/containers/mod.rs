@@ -9,6 +9,7 @@
 //! ```
 
 mod container;
+mod services;
 mod setting;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,11 +19,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
-use weft_desired::nft::Table;
-use weft_desired::{
-    self as desired, OtherLink, Ports, Report, ServiceRules, Subject, Trouble, Versioned, service,
-};
-use weft_wire::NetworkKey;
+use weft_desired::{self as desired, OtherLink, Ports, Report, Subject, Trouble, Versioned};
+use weft_wire::Network;
 
 use super::driver::{Outcome, Pace, Reconcile, Reports, trouble};
 use super::link_cache::LinkCache;
@@ -36,6 +34,7 @@ use crate::netns::Tour;
 use crate::netns_lookup::{Location, locate};
 use crate::nftables::Batches;
 use container::{Container, Port, Visit};
+use services::{Services, Tables};
 
 /// The part for containers.
 pub(super) struct Containers {
@@ -46,22 +45,10 @@ pub(super) struct Containers {
     cache: LinkCache,
     /// By the names of their ports.
     known: BTreeMap<String, Container>,
-    builder: service::Builder,
-    /// What the table of services was built from, and the result.
-    services: Option<(ServiceRules, Arc<Services>)>,
+    tables: Tables,
     next_round: Instant,
     reported_ports: Ports,
     reported_links: BTreeMap<String, Vec<OtherLink>>,
-}
-
-/// The table of services, which is the same in all containers.
-#[derive(PartialEq, Eq)]
-struct Services {
-    table: Option<Arc<Table>>,
-    /// The marks that it gives to UDP flows.
-    marks: BTreeSet<u32>,
-    /// Whether it replaces the table of an earlier run.
-    is_complete: bool,
 }
 
 /// What one namespace should hold. If it has several ports, the first stands for all.
@@ -69,6 +56,7 @@ struct Services {
 struct Namespace<'a> {
     ports: Vec<&'a str>,
     routes: Option<Routes>,
+    networks: BTreeSet<Network>,
     services: Option<Arc<Services>>,
 }
 
@@ -93,7 +81,6 @@ impl Reconcile for Containers {
             }
         };
         self.follow_ports(spec).await;
-        self.build_services(spec.services.as_ref());
         let namespaces = self.namespaces(spec);
         let visits = self.plan(&namespaces);
         self.locate(&visits).await;
@@ -141,8 +128,7 @@ impl Containers {
             switches,
             cache: LinkCache::new(0, LIST_INTERVAL),
             known: BTreeMap::new(),
-            builder: service::Builder::default(),
-            services: None,
+            tables: Tables::default(),
             next_round: Instant::now(),
             reported_ports: Ports::default(),
             reported_links: BTreeMap::new(),
@@ -196,30 +182,13 @@ impl Containers {
         }
     }
 
-    /// Builds the table if its inputs changed. An equal result keeps its allocation, so no container is visited for it.
-    fn build_services(&mut self, rules: Option<&ServiceRules>) {
-        if self.services.as_ref().map(|(rules, _)| rules) == rules {
-            return;
-        }
-        let before = self.services.take().map(|(_, services)| services);
-        self.services = rules.map(|rules| {
-            let built = Services {
-                table: self.builder.build(rules),
-                marks: self.builder.marks(),
-                is_complete: rules.is_complete,
-            };
-            let same = before.filter(|before| **before == built);
-            (rules.clone(), same.unwrap_or_else(|| Arc::new(built)))
-        });
-    }
-
     /// What the namespaces behind the desired ports should hold, by their first ports.
-    fn namespaces<'a>(&self, spec: &'a desired::Containers) -> BTreeMap<&'a str, Namespace<'a>> {
+    fn namespaces<'a>(
+        &mut self,
+        spec: &'a desired::Containers,
+    ) -> BTreeMap<&'a str, Namespace<'a>> {
         let (mut first_ports, mut all) = (BTreeMap::new(), BTreeMap::<_, Namespace>::new());
         for (name, port) in &spec.ports {
-            if port.network != NetworkKey::Default && port.routes.is_none() {
-                continue;
-            }
             let id = self.known.get(name).and_then(Container::namespace_id);
             let first = id.map_or(name, |id| *first_ports.entry(id).or_insert(name));
             let namespace = all.entry(first.as_str()).or_default();
@@ -227,8 +196,15 @@ impl Containers {
             if let Some(routes) = &port.routes {
                 namespace.routes.get_or_insert_default().extend(routes);
             }
-            if port.network == NetworkKey::Default {
-                namespace.services = self.services.as_ref().map(|(_, built)| built.clone());
+            namespace.networks.extend(port.network);
+        }
+        if let Some(rules) = &spec.services {
+            self.tables.build(
+                rules,
+                all.values().map(|namespace| &namespace.networks).collect(),
+            );
+            for namespace in all.values_mut() {
+                namespace.services = self.tables.get(&namespace.networks);
             }
         }
         all
@@ -334,7 +310,7 @@ impl Containers {
             // Only now, because closing any socket right after a transaction takes milliseconds.
             drop(batches);
             for (_, container, _) in &mut due {
-                container.forget_flows(tour);
+                container.sweep_flows(tour);
             }
             is_cut_short
         });

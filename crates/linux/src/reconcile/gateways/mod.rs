@@ -4,31 +4,41 @@
 //!   containers ── weft bridge: inner address ── this host ── uplink: outer address ── the world
 //! ```
 //!
-//! This part checks the uplink every second and assigns the addresses of the gateways that this host carries.
+//! This part checks the uplink every second and assigns the addresses of the gateways that this host carries. Packets
+//! are routed before they get the outer address, so where the host has routing rules for that, its users get them too.
 //!
 //! Invariant: these addresses expire after [`LIFETIME`], and each check renews them. A host whose router died thus
 //! releases them by itself, leaving the host that takes over as their only holder.
 
+mod neighbours;
+mod route;
 mod uplink;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::{debug, warn};
+use weft_desired::gateway::Gateway;
+use weft_desired::nft::Ip;
 use weft_desired::{GatewayInstance, GatewayStatus, Report, Versioned};
 use weft_wire::resolution::announcement;
 
 use super::Context;
 use super::driver::{Outcome, Pace, Reconcile, Reports};
+use super::flows::Rewritten;
+use crate::addresses::MAIN;
 use crate::bridge::allow_ipv6;
 use crate::forward::ipv4;
 use crate::packet::PacketSender;
+use crate::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError, link_local};
-use uplink::HostRoutes;
+use neighbours::{Neighbours, Presence};
+use uplink::{HostRoutes, LIFETIME, Uplink};
 
 /// An address that a link has for a while.
 type TemporaryAddress = (String, IpAddr, u8);
@@ -41,8 +51,12 @@ pub(super) struct Gateways {
     /// Kept open, since closing one takes long.
     sender: Option<PacketSender>,
     temporary: BTreeSet<TemporaryAddress>,
+    neighbours: Neighbours,
+    /// Whether the host may have routing rules of ours.
+    is_steered: bool,
+    rewritten: Rewritten,
     /// What could not be opened and why, and until when it is left to other hosts.
-    failed: BTreeMap<String, (Instant, String)>,
+    failed: BTreeMap<String, (Instant, Arc<Gateway>, String)>,
     /// The statuses that were reported last, and for which version.
     reported: (u64, BTreeMap<String, GatewayStatus>),
 }
@@ -80,8 +94,12 @@ impl Gateways {
             netlink,
             reports,
         }: Context,
+        rewritten: Rewritten,
     ) -> Self {
         Self {
+            neighbours: Neighbours::default(),
+            is_steered: true,
+            rewritten,
             netlink,
             reports,
             bridge: config.links.bridge.clone(),
@@ -99,36 +117,44 @@ impl Gateways {
     ) -> Result<BTreeMap<String, GatewayStatus>, NetlinkError> {
         let mut found = BTreeMap::new();
         let mut temporary = BTreeSet::new();
-        let mut families = BTreeMap::new();
+        let (mut families, mut rules) = (BTreeMap::new(), BTreeSet::new());
+        self.neighbours.begin_round();
         for instance in instances {
-            let (name, inner) = (
-                &instance.gateway.spec().name,
-                instance.gateway.inner().addr(),
-            );
-            let is_ipv4 = inner.is_ipv4();
-            let seen = match families.entry(is_ipv4) {
+            let (gateway, name) = (&instance.gateway, &instance.gateway.spec().name);
+            let seen = match families.entry(gateway.ip()) {
                 Entry::Occupied(seen) => seen.into_mut(),
-                Entry::Vacant(unseen) => {
-                    unseen.insert(HostRoutes::read(&self.netlink, &self.bridge, is_ipv4).await?)
-                }
+                Entry::Vacant(unseen) => unseen.insert(
+                    HostRoutes::read(&self.netlink, &self.bridge, gateway.ip() == Ip::V4).await?,
+                ),
             };
-            let has_address = seen.has_temporary(inner);
-            let done = match seen.uplink(&instance.gateway) {
-                Ok(uplink) if instance.is_active => {
-                    let opened = self.open(instance, &uplink, &mut temporary).await;
-                    if let Err(why) = &opened {
-                        let failure = (Instant::now() + OPEN_RETRY_DELAY, why.clone());
-                        self.failed.insert(name.clone(), failure);
-                    }
-                    opened
+            let has_address = gateway.addresses().all(|addr| seen.has_temporary(addr));
+            let mut done = seen.uplink(gateway, &mut self.neighbours).await;
+            if let (Ok(uplink), true) = (&done, instance.is_active) {
+                rules.extend(self.detours(instance, uplink));
+                if let Err(why) = self.open(instance, uplink, seen, &mut temporary).await {
+                    self.failed.insert(
+                        name.clone(),
+                        (
+                            Instant::now() + OPEN_RETRY_DELAY,
+                            gateway.clone(),
+                            why.clone(),
+                        ),
+                    );
+                    done = Err(why);
                 }
-                Ok(_) => match self.failed.get(name) {
-                    Some((until, why)) if Instant::now() < *until => Err(why.clone()),
-                    _ => Ok(()),
-                },
-                Err(why) => Err(why),
-            };
-            let trouble = done.err();
+            } else if let Some((until, failed, why)) = self.failed.get(name) {
+                let is_explained = !instance.probes && why.starts_with(GatewayStatus::IN_USE);
+                if Instant::now() < *until && failed == gateway && !is_explained {
+                    done = done.and(Err(why.clone()));
+                } else {
+                    self.failed.remove(name);
+                }
+            }
+            let trouble = done.map_or_else(Some, |uplink| {
+                uplink
+                    .is_last_resort
+                    .then(|| GatewayStatus::LAST_RESORT.to_owned())
+            });
             found.insert(
                 name.clone(),
                 GatewayStatus {
@@ -136,6 +162,12 @@ impl Gateways {
                     has_address,
                 },
             );
+        }
+        if self.is_steered || !rules.is_empty() {
+            let is_steered = !rules.is_empty();
+            self.is_steered = true;
+            steer(&self.netlink, rules).await?;
+            self.is_steered = is_steered;
         }
         for gone in self.temporary.difference(&temporary) {
             let (link, addr, prefix) = gone;
@@ -146,6 +178,7 @@ impl Gateways {
         let has_changed = self.temporary != temporary;
         self.temporary = temporary;
         if has_changed {
+            self.rewritten.notify_one();
             if let Err(error) = link_local::reconcile(&self.netlink, &self.bridge).await {
                 debug!(%error, "the bridge's link-local address is left to the next repair");
             }
@@ -154,27 +187,78 @@ impl Gateways {
         Ok(found)
     }
 
-    /// Adds or renews both addresses on the host.
+    /// The routing rules by which a gateway's users leave as the host does from the outer address.
+    fn detours(&self, instance: &GatewayInstance, uplink: &Uplink) -> Vec<Rule> {
+        let mut rules = Vec::new();
+        for ((to, table), user) in uplink
+            .detours
+            .iter()
+            .flat_map(|detour| instance.users.iter().map(move |user| (detour, user)))
+        {
+            let rule = Rule {
+                priority: DETOUR_PRIORITY + 1,
+                is_ipv4: user.is_ipv4(),
+                from: Some(*user),
+                to: (to.prefix() > 0).then_some(*to),
+                iif: Some(self.bridge.clone()),
+                table: *table,
+                ..Rule::default()
+            };
+            // Other containers and the host's own subnets stay where they are.
+            rules.push(Rule {
+                priority: DETOUR_PRIORITY,
+                table: MAIN,
+                skips_default: true,
+                ..rule.clone()
+            });
+            rules.push(rule);
+        }
+        rules
+    }
+
+    /// Adds or renews its addresses on the host, once nobody else has answered for the outer one (RFC 5227).
     async fn open(
         &mut self,
         instance: &GatewayInstance,
-        uplink: &str,
+        uplink: &Uplink,
+        seen: &HostRoutes,
         temporary: &mut BTreeSet<TemporaryAddress>,
     ) -> Result<(), String> {
-        let inner = instance.gateway.inner();
-        if inner.addr().is_ipv4() {
+        let gateway = &instance.gateway;
+        let outer = gateway.spec().address.zip(uplink.link.as_ref());
+        if let Some((addr, link)) = outer
+            .filter(|(addr, link)| instance.probes && link.is_on_link && !seen.has_temporary(*addr))
+        {
+            match self.neighbours.ask(&self.netlink, (link.index, addr)).await {
+                Presence::Answers => {
+                    return Err(format!(
+                        "{} {addr} on {}: choose a free address",
+                        GatewayStatus::IN_USE,
+                        link.name
+                    ));
+                }
+                Presence::Unknown => return Ok(()),
+                Presence::Silent => {}
+            }
+        }
+        if gateway.ip() == Ip::V4 {
             ipv4::switch_on().map_err(|error| {
                 format!("this host does not forward packets, and cannot be told to ({error}): run `sysctl -w net.ipv4.ip_forward=1`")
             })?;
         } else {
             allow_ipv6(&self.bridge);
         }
-        let inner = (self.bridge.clone(), inner.addr(), inner.prefix());
-        let outer = instance.gateway.spec().address.map(|addr| {
-            let whole = if addr.is_ipv4() { 32 } else { 128 };
-            (uplink.to_owned(), addr, whole)
+        let inner = gateway
+            .inner()
+            .map(|inner| (self.bridge.clone(), inner.addr(), inner.prefix()));
+        let outer = outer.map(|(addr, link)| {
+            (
+                link.name.clone(),
+                addr,
+                if addr.is_ipv4() { 32 } else { 128 },
+            )
         });
-        for address in [Some(inner), outer].into_iter().flatten() {
+        for address in [inner, outer].into_iter().flatten() {
             let (link, addr, prefix) = &address;
             let given = self
                 .netlink
@@ -207,6 +291,13 @@ impl Gateways {
     }
 }
 
+/// Replaces the host's routing rules for detours.
+pub(super) async fn steer(netlink: &Netlink, rules: BTreeSet<Rule>) -> Result<(), NetlinkError> {
+    routing_rules::replace(netlink, DETOUR_PRIORITY..=DETOUR_PRIORITY + 1, rules).await
+}
+
+/// The priority of the first of those rules: after that of the resolver.
+const DETOUR_PRIORITY: u32 = 6784;
 /// How often addresses are renewed and uplinks checked.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval of a host without gateways, which has nothing to check.
@@ -214,6 +305,3 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long a gateway that could not be opened is left to other hosts: each attempt breaks the connections of one that
 /// works.
 const OPEN_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// The lifetime of an address that is not renewed: longer than a router restart, but shorter than an acceptable wait
-/// for failover.
-const LIFETIME: Duration = Duration::from_secs(8);

@@ -13,7 +13,7 @@ async fn bind(
     services: Option<ServiceRules>,
 ) -> Vec<Trouble> {
     let port = ContainerPort {
-        network: NetworkKey::Default,
+        network: Some(weft_wire::Network::DEFAULT),
         mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 1]),
         routes: None,
     };

@@ -16,6 +16,8 @@ async fn set(host: &mut Host, is_active: bool) {
         gateway: Arc::new(gateway.unwrap()),
         is_active,
         announces: false,
+        probes: true,
+        users: Vec::new(),
     };
     let applied = host.apply(Part::Gateways, |all| all.gateways.set(vec![instance]));
     assert_eq!(applied.await, []);

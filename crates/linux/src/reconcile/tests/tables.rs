@@ -22,8 +22,8 @@ pub(super) fn services(port: u16, is_complete: bool) -> ServiceRules {
     ServiceRules {
         services: vec![Arc::new(service.unwrap())],
         reached: vec![Arc::new(backend)],
-        lost: Vec::new(),
         is_complete,
+        ..ServiceRules::default()
     }
 }
 

@@ -1,0 +1,440 @@
+//! Which tracked flows have a translation that the present rules would not give.
+//!
+//! The kernel translates a flow as it did its first packet, for as long as packets keep coming. A stale flow is deleted
+//! from its table, and the next packet is translated anew. Deleting one that was right loses nothing but its timers.
+//!
+//! Invariant: a TCP connection that has been answered keeps its translation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use weft_api::Cidr;
+use weft_api::service::{Port, Protocol};
+
+use crate::gateway::Gateway;
+use crate::nft::protocol::{TCP, UDP};
+use crate::policy::Container;
+use crate::service::{Service, ServiceRules, balance};
+
+/// An entry of the kernel's connection tracking.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Flow {
+    /// Its transport protocol.
+    pub protocol: u8,
+    /// Where its first packet came from.
+    pub client: IpAddr,
+    /// Where that was sent to.
+    pub asked: SocketAddr,
+    /// Where it went after translation.
+    pub server: SocketAddr,
+    /// Where it came from after translation.
+    pub seen_as: IpAddr,
+    /// How far it has come.
+    pub stage: Stage,
+}
+
+/// The stage of a [`Flow`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// It is not TCP, or has not been answered.
+    Movable,
+    /// A TCP connection over which data can pass in some direction.
+    Open,
+    /// One that has ended. The kernel replaces it when its ports are used again.
+    Closed,
+}
+
+/// Judges flows by the table of services.
+#[derive(Debug)]
+pub struct ServiceFlows<'a> {
+    rules: &'a ServiceRules,
+    by_address: BTreeMap<IpAddr, &'a Arc<Service>>,
+    /// The backends of the services that flows have asked for.
+    backends: BTreeMap<&'a str, Vec<IpAddr>>,
+}
+
+impl<'a> ServiceFlows<'a> {
+    /// A judge for these rules.
+    pub fn new(rules: &'a ServiceRules) -> Self {
+        let addresses = |service: &'a Arc<Service>| {
+            service
+                .spec()
+                .addresses
+                .iter()
+                .map(move |own| (own.addr(), service))
+        };
+        Self {
+            rules,
+            // The first by name has an address that several share.
+            by_address: rules.services.iter().rev().flat_map(addresses).collect(),
+            backends: BTreeMap::new(),
+        }
+    }
+
+    /// Whether a flow goes elsewhere than a new one to the same address of a service could.
+    pub fn is_stale(&mut self, flow: &Flow) -> bool {
+        flow.stage == Stage::Movable
+            && match self.by_address.get(&flow.asked.ip()).copied() {
+                Some(service) => !self.leads_to_backend(
+                    flow,
+                    service,
+                    port(flow, service.spec().ports.iter().copied()),
+                ),
+                None => self.is_balanced(flow),
+            }
+    }
+
+    /// Whether a flow was translated from one address of the network to another, as services do, also those that are gone.
+    pub fn is_balanced(&self, flow: &Flow) -> bool {
+        let is_inside = |at: SocketAddr| {
+            self.rules
+                .ranges
+                .iter()
+                .any(|range| range.contains(at.ip()))
+        };
+        flow.asked != flow.server && is_inside(flow.asked) && is_inside(flow.server)
+    }
+
+    fn leads_to_backend(
+        &mut self,
+        flow: &Flow,
+        service: &'a Arc<Service>,
+        port: Option<Port>,
+    ) -> bool {
+        let ServiceRules { reached, lost, .. } = self.rules;
+        let backends = self.backends.entry(&service.spec().name);
+        let backends = backends.or_insert_with(|| balance(service, reached, lost).backends);
+        port.is_some_and(|port| port.target == flow.server.port())
+            && backends.binary_search(&flow.server.ip()).is_ok()
+    }
+}
+
+/// The one of these ports that a flow has asked for.
+fn port(flow: &Flow, mut ports: impl Iterator<Item = Port>) -> Option<Port> {
+    let number = |port: &Port| match port.protocol {
+        Protocol::Tcp => TCP,
+        Protocol::Udp => UDP,
+    };
+    ports.find(|port| (number(port), port.port) == (flow.protocol, flow.asked.port()))
+}
+
+/// All that a host translates by.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HostFlows {
+    /// Its table of services.
+    pub services: ServiceRules,
+    /// All gateways, each with whether this host carries it.
+    pub gateways: Vec<(Arc<Gateway>, bool)>,
+    /// The containers that may use them.
+    pub containers: Vec<Arc<Container>>,
+    /// The host's addresses in the network, each with whether it masquerades that subnet.
+    pub exposed: Vec<(Cidr, bool)>,
+}
+
+impl HostFlows {
+    /// Tells the stale flows of a host that has these addresses.
+    pub fn judge<'a>(&'a self, own: &'a BTreeSet<IpAddr>) -> impl FnMut(&Flow) -> bool + 'a {
+        let mut services = ServiceFlows::new(&self.services);
+        let published: Vec<_> = self
+            .services
+            .host
+            .iter()
+            .flat_map(|host| host.ways_in())
+            .collect();
+        let users: Vec<BTreeSet<IpAddr>> = self
+            .gateways
+            .iter()
+            .map(|(gateway, _)| gateway.users(&self.containers).collect())
+            .collect();
+        move |flow| {
+            let (asked, is_translated) = (flow.asked.ip(), flow.seen_as != flow.client);
+            if flow.stage != Stage::Movable {
+                // It was bridged to the last carrier. As it is, it cannot leave.
+                return !is_translated
+                    && self
+                        .gateway(flow, &users, own)
+                        .is_some_and(|(_, is_here)| *is_here);
+            }
+            let way_in = published.iter().find_map(|(service, at, ingress)| {
+                let is_at = at.map_or(!asked.is_loopback() && !ingress.contains(asked), |at| {
+                    at == asked
+                });
+                let is_at =
+                    is_at && own.contains(&asked) && asked.is_ipv4() == ingress.addr().is_ipv4();
+                Some((
+                    *service,
+                    port(flow, service.published_ports()).filter(|_| is_at)?,
+                    ingress.addr(),
+                ))
+            });
+            match way_in {
+                Some((service, port, ingress)) => {
+                    flow.seen_as != ingress || !services.leads_to_backend(flow, service, Some(port))
+                }
+                None if services.is_stale(flow) => true,
+                // It came by a port that is no longer published.
+                None if self.is_inside(flow.server.ip()) => {
+                    let is_ingress = published
+                        .iter()
+                        .any(|(.., ingress)| ingress.addr() == flow.seen_as);
+                    is_translated && (is_ingress || !own.contains(&flow.seen_as))
+                }
+                None => {
+                    self.leaves(flow, own)
+                        && !self.is_right_source(flow, self.gateway(flow, &users, own), own)
+                }
+            }
+        }
+    }
+
+    fn is_right_source(
+        &self,
+        flow: &Flow,
+        gateway: Option<&(Arc<Gateway>, bool)>,
+        own: &BTreeSet<IpAddr>,
+    ) -> bool {
+        let is_floating = self
+            .gateways
+            .iter()
+            .any(|(gateway, _)| gateway.spec().address == Some(flow.seen_as));
+        let is_masqueraded = own.contains(&flow.seen_as) && !is_floating;
+        let exposed = self
+            .exposed
+            .iter()
+            .find(|(cidr, _)| cidr.contains(flow.client));
+        match (gateway, exposed) {
+            (Some((gateway, true)), _) => gateway
+                .spec()
+                .address
+                .map_or(is_masqueraded, |addr| addr == flow.seen_as),
+            (Some((_, false)), _) | (None, None) => flow.seen_as == flow.client,
+            (None, Some((_, true))) => is_masqueraded,
+            // Its operator's rules decide.
+            (None, Some((_, false))) => true,
+        }
+    }
+
+    /// The gateway that a flow takes. As with routes, the longest prefix wins, and then the first name.
+    fn gateway(
+        &self,
+        flow: &Flow,
+        users: &[BTreeSet<IpAddr>],
+        own: &BTreeSet<IpAddr>,
+    ) -> Option<&(Arc<Gateway>, bool)> {
+        let used = self
+            .gateways
+            .iter()
+            .zip(users)
+            .rev()
+            .filter(|(_, users)| users.contains(&flow.client));
+        let routes = used.flat_map(|(one, _)| one.0.spec().to.iter().map(move |to| (to, one)));
+        let routes =
+            routes.filter(|(to, _)| to.contains(flow.server.ip()) && self.leaves(flow, own));
+        routes.max_by_key(|(to, _)| to.prefix()).map(|(_, one)| one)
+    }
+
+    /// Whether a flow goes from a container to another machine outside the network.
+    fn leaves(&self, flow: &Flow, own: &BTreeSet<IpAddr>) -> bool {
+        let server = flow.server.ip();
+        let is_on_link = match server {
+            IpAddr::V4(addr) => addr.is_link_local() || addr.is_broadcast(),
+            IpAddr::V6(addr) => addr.is_unicast_link_local(),
+        };
+        let stays =
+            self.is_inside(server) || own.contains(&server) || server.is_multicast() || is_on_link;
+        self.is_inside(flow.client) && !own.contains(&flow.client) && !stays
+    }
+
+    fn is_inside(&self, addr: IpAddr) -> bool {
+        let inner = self
+            .gateways
+            .iter()
+            .filter_map(|(gateway, _)| gateway.inner());
+        let exposed = self.exposed.iter().map(|(cidr, _)| *cidr);
+        let mut subnets = self
+            .services
+            .ranges
+            .iter()
+            .copied()
+            .chain(inner)
+            .chain(exposed);
+        subnets.any(|subnet| subnet.contains(addr))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::policy::Labels;
+    use crate::service::Publishing;
+
+    /// `CLIENT ASKED SERVER SEEN_AS`
+    fn flow(text: &str) -> Flow {
+        let words: Vec<&str> = text.split(' ').collect();
+        Flow {
+            protocol: UDP,
+            client: words[0].parse().unwrap(),
+            asked: words[1].parse().unwrap(),
+            server: words[2].parse().unwrap(),
+            seen_as: words[3].parse().unwrap(),
+            stage: Stage::Movable,
+        }
+    }
+
+    fn host(carries: bool) -> HostFlows {
+        let service = json!({
+            "name": "dns", "labels": { "app": "dns" }, "addresses": ["10.32.0.9/12"],
+            "ports": [{ "protocol": "udp", "port": 53, "target": 5353 }],
+            "publish": { "ports": [{ "protocol": "udp", "port": 54, "target": 53 }] },
+        });
+        let services = vec![Arc::new(
+            Service::new(serde_json::from_value(service).unwrap()).unwrap(),
+        )];
+        let gateway = json!({ "name": "out", "to": ["0.0.0.0/0"], "inner": "10.32.0.8/12", "address": "192.0.2.7" });
+        let containers = vec![Arc::new(Container {
+            labels: Some(Labels::from([("app".to_owned(), "dns".to_owned())])),
+            addresses: vec![[10, 32, 0, 1].into()],
+            port: None,
+        })];
+        let ingress = vec!["10.32.0.7/12".parse().unwrap()];
+        HostFlows {
+            services: ServiceRules {
+                host: Some(Publishing {
+                    services: services.clone(),
+                    ingress,
+                }),
+                services,
+                reached: containers.clone(),
+                ranges: vec!["10.32.0.0/12".parse().unwrap()],
+                ..ServiceRules::default()
+            },
+            gateways: vec![(
+                Arc::new(Gateway::new(serde_json::from_value(gateway).unwrap()).unwrap()),
+                carries,
+            )],
+            containers,
+            exposed: vec![("10.32.0.6/12".parse().unwrap(), true)],
+        }
+    }
+
+    #[test]
+    fn a_flow_is_stale_if_a_new_one_would_be_translated_otherwise() {
+        let own = ["192.0.2.1", "192.0.2.7", "10.32.0.6", "10.32.0.7"]
+            .map(|addr| addr.parse().unwrap())
+            .into();
+        for (carries, text, is_stale, why) in [
+            (
+                true,
+                "10.32.0.6 10.32.0.9:53 10.32.0.1:5353 10.32.0.6",
+                false,
+                "a backend",
+            ),
+            (
+                true,
+                "10.32.0.6 10.32.0.9:53 10.32.0.2:5353 10.32.0.6",
+                true,
+                "a backend that is gone",
+            ),
+            (
+                true,
+                "10.32.0.6 10.32.0.9:53 10.32.0.1:53 10.32.0.6",
+                true,
+                "the old target port",
+            ),
+            (
+                true,
+                "10.32.0.6 10.32.0.9:53 10.32.0.9:53 10.32.0.6",
+                true,
+                "older than the service",
+            ),
+            (
+                true,
+                "10.32.0.6 10.32.0.5:53 10.32.0.1:53 10.32.0.6",
+                true,
+                "a service that is gone",
+            ),
+            (
+                true,
+                "192.0.2.9 192.0.2.1:54 10.32.0.1:5353 10.32.0.7",
+                false,
+                "published",
+            ),
+            (
+                true,
+                "192.0.2.9 192.0.2.1:54 192.0.2.1:54 192.0.2.9",
+                true,
+                "older than its publication",
+            ),
+            (
+                true,
+                "192.0.2.9 192.0.2.1:55 10.32.0.1:5353 10.32.0.7",
+                true,
+                "no longer published",
+            ),
+            (
+                true,
+                "192.0.2.9 192.0.2.1:55 10.32.0.1:5353 192.0.2.9",
+                false,
+                "another program's port",
+            ),
+            (
+                true,
+                "10.32.0.1 203.0.113.1:9 203.0.113.1:9 192.0.2.7",
+                false,
+                "by the gateway",
+            ),
+            (
+                true,
+                "10.32.0.1 203.0.113.1:9 203.0.113.1:9 10.32.0.1",
+                true,
+                "bridged to the last carrier",
+            ),
+            (
+                false,
+                "10.32.0.1 203.0.113.1:9 203.0.113.1:9 10.32.0.1",
+                false,
+                "bridged to the carrier",
+            ),
+            (
+                false,
+                "10.32.0.1 203.0.113.1:9 203.0.113.1:9 192.0.2.1",
+                true,
+                "older than the gateway",
+            ),
+            (
+                true,
+                "10.32.0.2 203.0.113.1:9 203.0.113.1:9 192.0.2.1",
+                false,
+                "masqueraded",
+            ),
+            (
+                true,
+                "10.32.0.2 203.0.113.1:9 203.0.113.1:9 192.0.2.7",
+                true,
+                "no longer a user",
+            ),
+            (
+                true,
+                "172.17.0.2 203.0.113.1:9 203.0.113.1:9 192.0.2.5",
+                false,
+                "not of this network",
+            ),
+        ] {
+            let (host, flow) = (host(carries), flow(text));
+            assert_eq!(host.judge(&own)(&flow), is_stale, "{why}");
+            let open = Flow {
+                protocol: TCP,
+                stage: Stage::Open,
+                ..flow
+            };
+            assert_eq!(
+                host.judge(&own)(&open),
+                why == "bridged to the last carrier",
+                "{why}"
+            );
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! What the table of services is built from.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use weft_api::Cidr;
+use weft_wire::Network;
+
+use crate::policy::Container;
+use crate::service::Service;
+
+/// The services of one client, and the containers that may serve them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ServiceRules {
+    /// Those whose addresses it reaches, in the order of their names.
+    pub services: Vec<Arc<Service>>,
+    /// The containers of hosts within reach.
+    pub reached: Vec<Arc<Container>>,
+    /// The containers of hosts that were just lost, which serve only if no others do.
+    pub lost: Vec<Arc<Container>>,
+    /// The addresses that are not on the default network, each with its network.
+    pub elsewhere: BTreeMap<IpAddr, Network>,
+    /// weft's address ranges.
+    pub ranges: Vec<Cidr>,
+    /// Set if the client is the host, and not a container.
+    pub host: Option<Publishing>,
+    /// As [`crate::PolicyRules::is_complete`].
+    pub is_complete: bool,
+}
+
+/// What a host publishes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Publishing {
+    /// The services, in the order of their names.
+    pub services: Vec<Arc<Service>>,
+    /// Its ingress addresses, one for each subnet: backends answer to them, so that the answers pass this host.
+    pub ingress: Vec<Cidr>,
+}
+
+impl Publishing {
+    /// Each service with each ingress address by which it is published. Floating addresses come first, since they are among
+    /// the host's own.
+    pub(crate) fn ways_in(&self) -> Vec<(&Arc<Service>, Option<IpAddr>, Cidr)> {
+        let mut ways = Vec::new();
+        for service in &self.services {
+            let at = service.publication().and_then(|it| it.address);
+            let serves = |ingress: &&Cidr| {
+                service
+                    .spec()
+                    .addresses
+                    .iter()
+                    .any(|own| own.subnet() == ingress.subnet())
+                    && at.is_none_or(|at| at.is_ipv4() == ingress.addr().is_ipv4())
+            };
+            ways.extend(
+                self.ingress
+                    .iter()
+                    .filter(serves)
+                    .map(|ingress| (service, at, *ingress)),
+            );
+        }
+        ways.sort_by_key(|(_, at, _)| at.is_none());
+        ways
+    }
+}
+
+impl ServiceRules {
+    /// The part that a client on these networks reaches. Off the default network it has only the services that select a
+    /// container there, so that most networks need no table.
+    #[must_use]
+    pub fn on(&self, networks: &BTreeSet<Network>) -> Self {
+        let is_there = |addr: &IpAddr| {
+            networks.contains(self.elsewhere.get(addr).unwrap_or(&Network::DEFAULT))
+        };
+        let trim = |container: &Arc<Container>| {
+            if container.addresses.iter().all(is_there) {
+                return Some(container.clone());
+            }
+            let addresses: Vec<IpAddr> = container
+                .addresses
+                .iter()
+                .copied()
+                .filter(is_there)
+                .collect();
+            (!addresses.is_empty()).then(|| {
+                Arc::new(Container {
+                    addresses,
+                    ..Container::clone(container)
+                })
+            })
+        };
+        let [reached, lost] =
+            [&self.reached, &self.lost].map(|all| all.iter().filter_map(trim).collect::<Vec<_>>());
+        let mut services = self.services.clone();
+        if !networks.contains(&Network::DEFAULT) {
+            let labels = || {
+                reached
+                    .iter()
+                    .chain(&lost)
+                    .filter_map(|one| one.labels.as_ref())
+            };
+            services.retain(|service| labels().any(|labels| service.selects(labels)));
+        }
+        Self {
+            services,
+            reached,
+            lost,
+            elsewhere: BTreeMap::new(),
+            ranges: self.ranges.clone(),
+            host: self.host.clone(),
+            is_complete: self.is_complete,
+        }
+    }
+}

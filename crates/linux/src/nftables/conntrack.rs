@@ -1,0 +1,127 @@
+//! The kernel's connection tracking, in the network namespace of the calling thread. Every function blocks.
+//!
+//! The numbers of messages and attributes are those of `linux/netfilter/nfnetlink_conntrack.h`.
+
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+
+use nix::errno::Errno;
+use nix::libc;
+use weft_desired::flows::{Flow, Stage};
+use weft_desired::nft::protocol::TCP;
+
+use super::error::lacks_nftables;
+use super::message::{ACK, Attributes, DUMP, Message, Messages};
+use super::socket::Socket;
+
+const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8;
+const GET: u16 = SUBSYSTEM | 1;
+const DELETE: u16 = SUBSYSTEM | 2;
+const GET_STATS: u16 = SUBSYSTEM | 5;
+
+const TUPLE_ORIG: u16 = 1;
+const TUPLE_REPLY: u16 = 2;
+const STATUS: u16 = 3;
+const PROTOINFO: u16 = 4;
+const ZONE: u16 = 18;
+const SEEN_REPLY: u32 = 2;
+/// `TCP_CONNTRACK_TIME_WAIT` and `TCP_CONNTRACK_CLOSE`.
+const ENDED: [u8; 2] = [7, 8];
+
+/// How long a TCP connection that one end has closed is tracked without a packet, in seconds. The kernel's minute is too
+/// short for a client that has sent its request and waits.
+const HALF_CLOSED_TIMEOUT: u32 = 3600;
+
+/// Shows each tracked flow to `is_stale`, and deletes those for which it holds.
+///
+/// # Errors
+/// The kernel refuses. One without connection tracking has no flows.
+pub(crate) fn sweep(mut is_stale: impl FnMut(&Flow) -> bool) -> Result<(), Errno> {
+    let socket = Socket::open()?;
+    let ask = |kind, flags, flow: Option<Message<'_>>| {
+        let mut request = Messages::default();
+        request.message(kind, flags, flow.map_or(0, Message::family), |out| {
+            for (kind, value) in flow.into_iter().flat_map(|flow| flow.attributes().iter()) {
+                match kind {
+                    TUPLE_ORIG => out.encoded(kind, value.0),
+                    ZONE => out.bytes(kind, value.0),
+                    _ => continue,
+                };
+            }
+        });
+        socket.ask(&request)
+    };
+    // All namespaces share one table, which a listing walks for milliseconds however few of its flows are this one's.
+    match ask(GET_STATS, ACK, None) {
+        Ok(stats)
+            if stats
+                .messages()
+                .any(|it| it.attributes().number(1) == Some(0)) =>
+        {
+            return Ok(());
+        }
+        Err(errno) if lacks_nftables(errno) => return Ok(()),
+        stats => stats?,
+    };
+    let mut holds =
+        |message: Message<'_>| read(message.attributes()).is_some_and(|flow| is_stale(&flow));
+    for listed in ask(GET, DUMP, None)?.messages() {
+        // A connection may have been answered since it was listed.
+        if holds(listed)
+            && ask(GET, ACK, Some(listed)).is_ok_and(|now| now.messages().any(&mut holds))
+        {
+            match ask(DELETE, ACK, Some(listed)) {
+                Ok(_) | Err(Errno::ENOENT) => {}
+                Err(errno) => return Err(errno),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Raises the timeout of half-closed connections, where that may be done.
+pub(crate) fn keep_half_closed() {
+    const SETTING: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait";
+    let seconds = fs::read_to_string(SETTING)
+        .ok()
+        .and_then(|text| text.trim().parse::<u32>().ok());
+    if seconds.is_some_and(|seconds| seconds < HALF_CLOSED_TIMEOUT) {
+        // In a pod `/proc/sys` is read-only, and kube-proxy raises it.
+        let _ = fs::write(SETTING, HALF_CLOSED_TIMEOUT.to_string());
+    }
+}
+
+fn read(flow: Attributes<'_>) -> Option<Flow> {
+    let (client, asked) = ends(flow.get(TUPLE_ORIG))?;
+    let (server, seen_as) = ends(flow.get(TUPLE_REPLY))?;
+    let protocol = *flow.get(TUPLE_ORIG).get(2).get(1).0.first()?;
+    let stage = match flow.get(PROTOINFO).get(1).get(1).0.first() {
+        _ if protocol != TCP || flow.number(STATUS)? & SEEN_REPLY == 0 => Stage::Movable,
+        Some(state) if ENDED.contains(state) => Stage::Closed,
+        _ => Stage::Open,
+    };
+    Some(Flow {
+        protocol,
+        client: client.ip(),
+        asked,
+        server,
+        seen_as: seen_as.ip(),
+        stage,
+    })
+}
+
+/// The source and the destination in a tuple, with the port 0 if its protocol has none.
+fn ends(tuple: Attributes<'_>) -> Option<(SocketAddr, SocketAddr)> {
+    let (addresses, ports) = (tuple.get(1), tuple.get(2));
+    let end = |v4, v6, port| {
+        let v4 = <[u8; 4]>::try_from(addresses.get(v4).0).map(IpAddr::from);
+        let addr = v4
+            .or(<[u8; 16]>::try_from(addresses.get(v6).0).map(IpAddr::from))
+            .ok()?;
+        Some(SocketAddr::new(
+            addr,
+            ports.get(port).0.try_into().map_or(0, u16::from_be_bytes),
+        ))
+    };
+    end(1, 3, 2).zip(end(2, 4, 3))
+}

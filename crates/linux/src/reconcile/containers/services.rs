@@ -1,0 +1,136 @@
+//! The table of services in containers, and their tracked flows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tracing::debug;
+use weft_desired::ServiceRules;
+use weft_desired::flows::{ServiceFlows, Stage};
+use weft_desired::nft::Table;
+use weft_desired::service::{self, Builder};
+use weft_wire::Network;
+
+use crate::nftables::{self, Batches, Synced, TableWriter, conntrack};
+
+/// A table of services, and what it was built from.
+pub(super) struct Services {
+    pub(super) table: Option<Arc<Table>>,
+    rules: ServiceRules,
+}
+
+/// Rules that give the same table are no reason to visit a container.
+impl PartialEq for Services {
+    fn eq(&self, other: &Self) -> bool {
+        let same = |one: &Self| (one.table.as_ref().map(Arc::as_ptr), one.rules.is_complete);
+        same(self) == same(other)
+    }
+}
+
+/// One table for all containers that are on the same networks.
+#[derive(Default)]
+pub(super) struct Tables {
+    rules: ServiceRules,
+    built: BTreeMap<BTreeSet<Network>, (Builder, Arc<Services>)>,
+}
+
+impl Tables {
+    /// Builds the tables for these sets of networks, as far as they or the rules are new.
+    pub(super) fn build(&mut self, rules: &ServiceRules, needed: BTreeSet<&BTreeSet<Network>>) {
+        let (mut before, is_same) = (std::mem::take(&mut self.built), self.rules == *rules);
+        for networks in needed {
+            let built = match before.remove(networks) {
+                Some(built) if is_same => built,
+                outdated => {
+                    let (mut builder, rules) = (
+                        outdated.map(|it| it.0).unwrap_or_default(),
+                        rules.on(networks),
+                    );
+                    let table = builder.build(&rules);
+                    (builder, Arc::new(Services { table, rules }))
+                }
+            };
+            self.built.insert(networks.clone(), built);
+        }
+        if !is_same {
+            self.rules = rules.clone();
+        }
+    }
+
+    pub(super) fn get(&self, networks: &BTreeSet<Network>) -> Option<Arc<Services>> {
+        self.built
+            .get(networks)
+            .map(|(_, services)| services.clone())
+    }
+}
+
+/// One container as a client of services. Its methods are called in its namespace.
+pub(super) struct Client {
+    writer: TableWriter,
+    has_written: bool,
+    /// The services that its flows have yet to be compared with.
+    unswept: Option<Arc<Services>>,
+}
+
+impl Client {
+    pub(super) fn new() -> Self {
+        Self {
+            writer: TableWriter::new(service::TABLE),
+            has_written: false,
+            unswept: None,
+        }
+    }
+
+    /// Writes the table, and returns whether there is one. That of the last service stays while connections need it.
+    pub(super) fn write(
+        &mut self,
+        services: &Arc<Services>,
+        batches: &Batches,
+    ) -> Result<bool, nftables::Error> {
+        if !services.rules.is_complete && !self.has_written && nftables::exists(service::TABLE) {
+            return Ok(true);
+        }
+        let is_needed = || nftables::exists(service::TABLE) && has_connections(&services.rules);
+        let table = services
+            .table
+            .clone()
+            .or_else(|| is_needed().then(|| Arc::new(service::idle_table())));
+        let is_changed = self.writer.sync_shared(table.as_ref(), batches)? != Synced::Unchanged;
+        // An earlier run may have ended between writing and sweeping.
+        if is_changed || table.is_some() && !self.has_written {
+            self.unswept = Some(services.clone());
+        }
+        if table.is_some() && !std::mem::replace(&mut self.has_written, true) {
+            conntrack::keep_half_closed();
+        }
+        Ok(table.is_some())
+    }
+
+    pub(super) fn is_swept(&self) -> bool {
+        self.unswept.is_none()
+    }
+
+    /// Deletes the flows that the table would not make.
+    pub(super) fn sweep(&mut self) {
+        if let Some(services) = self.unswept.take() {
+            let mut judge = None;
+            if let Err(error) = conntrack::sweep(|flow| {
+                judge
+                    .get_or_insert_with(|| ServiceFlows::new(&services.rules))
+                    .is_stale(flow)
+            }) {
+                debug!(%error, "a container's flows are compared with its services at the next visit");
+                self.unswept = Some(services);
+            }
+        }
+    }
+}
+
+/// Whether a TCP connection that a service has translated is open, or may be.
+fn has_connections(rules: &ServiceRules) -> bool {
+    let (judge, mut is_found) = (ServiceFlows::new(rules), false);
+    let listed = conntrack::sweep(|flow| {
+        is_found |= flow.stage == Stage::Open && judge.is_balanced(flow);
+        false
+    });
+    is_found || listed.is_err()
+}

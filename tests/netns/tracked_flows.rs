@@ -1,0 +1,207 @@
+//! Services and gateways change at random under running flows, and each flow is where the rules of the moment say.
+
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
+
+use super::gateway::{WORLD, lab};
+use super::mirror::PORTS;
+use super::support::{Helper, Lab, SOON, ensure, eventually, possible, volume};
+
+const SERVICE: &str = "10.32.7.7";
+const OUTER: [&str; 2] = ["198.18.0.77", "198.18.0.78"];
+/// The addresses of `c1` and `c2`.
+const BACKENDS: [&str; 2] = ["10.32.7.1", "10.32.7.2"];
+const KINDS: usize = 8;
+
+/// What has been asked for.
+#[derive(Debug, Default)]
+struct Rules {
+    is_service_removed: bool,
+    target: usize,
+    is_unpublished: bool,
+    is_drained: [bool; 2],
+    is_gateway_removed: bool,
+    preferred: usize,
+    outer: usize,
+}
+
+impl Rules {
+    fn service(&self) -> String {
+        let publish = if self.is_unpublished {
+            ""
+        } else {
+            "--publish 5353:53/udp"
+        };
+        let ports = format!("--port 80:8080 --port 53:{}/udp", PORTS[self.target]);
+        format!("weft service add web --address {SERVICE}/12 --label app=web {ports} {publish}")
+    }
+
+    fn gateway(&self) -> String {
+        let hosts = ["host1,host2", "host2,host1"][self.preferred];
+        format!(
+            "weft gateway add out --for all --address {} --host {hosts}",
+            OUTER[self.outer]
+        )
+    }
+
+    /// Makes a change of one of the [`KINDS`]; returns the host and the command for it.
+    fn change(&mut self, kind: usize, which: usize) -> (&'static str, String) {
+        let host = ["host1", "host2"][which];
+        match kind {
+            0 => self.target ^= 1,
+            1 => self.is_unpublished ^= true,
+            2 if !self.is_service_removed => {
+                self.is_service_removed = true;
+                return (host, "weft service remove web".to_owned());
+            }
+            3 => self.preferred ^= 1,
+            4 => self.outer ^= 1,
+            5 if !self.is_gateway_removed => {
+                self.is_gateway_removed = true;
+                return (host, "weft gateway remove out".to_owned());
+            }
+            6 => {
+                self.is_drained[which] ^= true;
+                let word = if self.is_drained[which] {
+                    "drain"
+                } else {
+                    "undrain"
+                };
+                return (host, format!("weft service {word} {}", BACKENDS[which]));
+            }
+            7 => {
+                let stateful = "add table inet own; add chain inet own in { type filter hook input priority 0; }; add rule inet own in ct state new";
+                return (host, format!("nft 'flush ruleset; {stateful}'"));
+            }
+            _ => {}
+        }
+        if kind < 3 {
+            self.is_service_removed = false;
+            (host, self.service())
+        } else {
+            self.is_gateway_removed = false;
+            (host, self.gateway())
+        }
+    }
+
+    /// Whether this is what a client of the service may hear.
+    fn serves(&self, heard: &str) -> bool {
+        let mut serving = BACKENDS
+            .iter()
+            .zip(self.is_drained)
+            .filter(|(_, is_drained)| !is_drained && !self.is_service_removed)
+            .peekable();
+        serving.peek().is_none() && heard == "-"
+            || serving
+                .any(|(addr, _)| heard.starts_with(&format!("{addr}:{} ", PORTS[self.target])))
+    }
+
+    fn allows(&self, to: &str, heard: &str) -> bool {
+        match to.split(':').next().unwrap() {
+            WORLD if self.is_gateway_removed => heard == "-",
+            WORLD => heard.ends_with(&format!(" {}", OUTER[self.outer])),
+            SERVICE => self.serves(heard),
+            _ if self.is_unpublished => heard == "-",
+            _ => self.serves(heard),
+        }
+    }
+}
+
+fn sh(lab: &Lab, host: &str, script: &str) {
+    lab.ok(host, &["sh", "-ec", script]);
+}
+
+fn flows_follow(seed: u64, filters_bridged: bool) {
+    let (lab, _world) = lab(&format!("flows-{seed}"), &[]);
+    let seen = format!(
+        "cd /proc/sys/net/bridge; echo {} >bridge-nf-call-iptables",
+        u8::from(filters_bridged)
+    );
+    for (n, host) in (1..).zip(["host1", "host2", "host3"]) {
+        let label = if n < 3 { "--label app=web" } else { "" };
+        sh(
+            &lab,
+            host,
+            &format!(
+                "weft attach {label} 10.32.7.{n}/12 netns:c{n}; [ ! -d /proc/sys/net/bridge ] || {{ {seen}; }}"
+            ),
+        );
+    }
+    let mut rules = Rules::default();
+    sh(
+        &lab,
+        "host3",
+        &format!("weft expose; {}; {}", rules.service(), rules.gateway()),
+    );
+    let _mirrors = [("c1", BACKENDS[0]), ("c2", BACKENDS[1]), ("host4", WORLD)]
+        .map(|(place, at)| lab.helper(place, &["mirror", "serve", at]));
+    let _servers = ["c1", "c2"].map(|place| lab.helper(place, &["service-serve"]));
+    let (service, world) = (format!("{SERVICE}:53"), format!("{WORLD}:{}", PORTS[0]));
+    let flows = [
+        ("c1", &*service),
+        ("c3", &service),
+        ("c3", &service),
+        ("host3", &service),
+        ("host4", "198.18.0.1:5353"),
+        ("host4", "198.18.0.3:5353"),
+        ("c1", &world),
+        ("c2", &world),
+        ("c3", &world),
+    ];
+    let mut flows = flows.map(|(place, to)| (place, to, lab.helper(place, &["mirror", "ask", to])));
+    let (mut random, mut kinds) = (ChaCha8Rng::seed_from_u64(seed), Vec::new());
+    let mut connections: Vec<Helper> = Vec::new();
+    for step in 0..=KINDS * 2 * volume() {
+        eventually(
+            &format!("at step {step}, all flows follow {rules:?}"),
+            SOON * 2,
+            || {
+                flows.iter_mut().try_for_each(|(place, to, flow)| {
+                    flow.go_on();
+                    let heard = flow.line();
+                    ensure(
+                        rules.allows(to, &heard),
+                        format!("{place} to {to}: {heard}"),
+                    )
+                })
+            },
+        );
+        if rules.is_drained == [false; 2] && !rules.is_service_removed {
+            connections.extend(
+                ["c3", "host3"]
+                    .map(|place| lab.helper(place, &["service-stay", &format!("{SERVICE}:80")])),
+            );
+        }
+        // Every kind comes once in a round, in any order.
+        if kinds.is_empty() {
+            kinds.extend(0..KINDS);
+        }
+        let kind = kinds.swap_remove(random.next_u32() as usize % kinds.len());
+        let (host, command) = rules.change(kind, random.next_u32() as usize % 2);
+        println!("{host}: {command}");
+        sh(&lab, host, &command);
+    }
+    for connection in connections {
+        let said = connection.end();
+        assert_eq!(said.len(), 1, "a TCP connection was harmed: {said:?}");
+    }
+}
+
+/// `WEFT_TEST_SEED` tries other changes.
+fn seed() -> u64 {
+    std::env::var("WEFT_TEST_SEED").map_or(1, |seed| seed.parse().unwrap())
+}
+
+#[test]
+fn flows_follow_random_changes() {
+    if possible() {
+        flows_follow(seed() * 2, false);
+    }
+}
+
+#[test]
+fn flows_follow_random_changes_where_bridged_frames_are_filtered() {
+    if possible() {
+        flows_follow(seed() * 2 + 1, true);
+    }
+}
