@@ -9,7 +9,7 @@ use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,7 @@ use crate::docker_sockets::DockerSockets;
 use crate::handover::standby;
 use crate::log::{self, Log};
 use crate::program::{
-    DETACHED, PASSWORD, ReadAgain, hide_password, is_service, same_again, start_over,
+    DETACHED, PASSWORD, ReadAgain, Spawned, hide_password, is_service, same_again, start_over,
 };
 use crate::start::{self, AlreadyRunning};
 use crate::state::{Launched, make_directory};
@@ -142,32 +142,36 @@ fn in_background(
     })?;
     let from = log.seek(SeekFrom::End(0))?;
     let mut command = same_again(password);
-    // A service that is reloaded goes on logging to the journal.
-    if !is_service() {
-        command.stdout(log.try_clone()?).stderr(log);
-    }
-    let mut child = command
+    // A group of its own: a Ctrl-C meant for the caller does not end the router.
+    command
         .env(DETACHED, "true")
         .stdin(Stdio::null())
-        // A group of its own: a Ctrl-C meant for the caller does not end the router.
-        .process_group(0)
-        .spawn()
-        .context("cannot start the router process")?;
+        .process_group(0);
+    // A service that is reloaded goes on logging to the journal.
+    let router = match is_service() {
+        true => Spawned::orphan(&command),
+        false => command
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()
+            .map(Spawned::Child),
+    };
+    let mut router = router.context("cannot start the router process")?;
     let started = Instant::now();
     while started.elapsed() < START_TIMEOUT {
-        if is_router(child.id(), &global.socket) {
+        if is_router(router.id(), &global.socket) {
             if let Some(report) = running(global) {
                 return Ok(report);
             }
         }
-        if let Some(status) = child.try_wait()? {
-            return Err(not_up(status.code(), &path, from));
+        if let Some(code) = router.ended()? {
+            return Err(not_up(code, &path, from));
         }
         thread::sleep(POLL);
     }
     // Routers with sockets in the same directory share a PID file.
     let other = (!args.takeover).then(|| running(global)).flatten();
-    other.map_or_else(|| give_up(&mut child, &path), Ok)
+    other.map_or_else(|| give_up(&router, &path), Ok)
 }
 
 /// Whether the router at this socket is this process: another that was launched at the same time may be there first.
@@ -190,8 +194,8 @@ fn resumed(given: &[String], mut targets: Vec<String>) -> Vec<String> {
     targets
 }
 
-fn give_up(child: &mut Child, log: &Path) -> anyhow::Result<Report> {
-    child.kill()?;
+fn give_up(router: &Spawned, log: &Path) -> anyhow::Result<Report> {
+    weft_linux::process::kill(router.id())?;
     bail!(
         "the router did not answer within {} s and was ended; its log is {}",
         START_TIMEOUT.as_secs(),

@@ -2,8 +2,10 @@
 
 use std::env;
 use std::ffi::OsString;
+use std::io;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 
 use anyhow::Context;
 use weft_cli::LaunchArgs;
@@ -86,6 +88,51 @@ pub(crate) fn start_over(password: Option<&Password>) -> anyhow::Error {
 pub(crate) fn stand_by(password: Option<&Password>) -> anyhow::Error {
     let error = same_again(password).env(STANDING_BY, "true").exec();
     anyhow::Error::from(error).context("cannot stand by")
+}
+
+/// A process that was started.
+pub(crate) enum Spawned {
+    Child(Child),
+    Orphan(u32),
+}
+
+impl Spawned {
+    /// Starts this program as a command says, but as systemd's child. systemd waits for no other main process to end: it
+    /// would kill the router at the next stop or restart.
+    pub(crate) fn orphan(command: &Command) -> io::Result<Self> {
+        let mut shell = Command::new("/bin/sh");
+        shell
+            .args(["-c", r#""$0" "$@" >&2 & echo $!"#])
+            .arg(env::current_exe()?)
+            .args(command.get_args());
+        for (name, value) in command.get_envs() {
+            match value {
+                Some(value) => shell.env(name, value),
+                None => shell.env_remove(name),
+            };
+        }
+        let said = shell.stderr(Stdio::inherit()).output()?.stdout;
+        String::from_utf8_lossy(&said)
+            .trim()
+            .parse()
+            .map(Self::Orphan)
+            .map_err(io::Error::other)
+    }
+
+    pub(crate) fn id(&self) -> u32 {
+        match self {
+            Self::Child(child) => child.id(),
+            Self::Orphan(pid) => *pid,
+        }
+    }
+
+    /// Whether it has ended, with its exit code if that is known.
+    pub(crate) fn ended(&mut self) -> io::Result<Option<Option<i32>>> {
+        Ok(match self {
+            Self::Child(child) => child.try_wait()?.map(|status| status.code()),
+            Self::Orphan(pid) => (!Path::new(&format!("/proc/{pid}")).exists()).then_some(None),
+        })
+    }
 }
 
 /// Whether systemd runs this process, and listens to it.

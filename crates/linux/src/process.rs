@@ -37,3 +37,15 @@ pub fn signal_number(text: &str) -> Option<i32> {
     };
     name.parse().ok().or_else(named).or_else(realtime)
 }
+
+/// Ends a process at once.
+///
+/// # Errors
+/// There is none, or it is another user's.
+pub fn kill(pid: u32) -> std::io::Result<()> {
+    let pid = nix::unistd::Pid::from_raw(i32::try_from(pid).map_err(std::io::Error::other)?);
+    Ok(nix::sys::signal::kill(
+        pid,
+        nix::sys::signal::Signal::SIGKILL,
+    )?)
+}

@@ -198,9 +198,11 @@ impl Peer {
                 )
             })
             .collect();
-        // What is declared leaves no tombstone, so any container that is older than this run may have a table.
-        self.services.ever_had |=
-            are_there || self.objects.ever_had(Kind::Service) || self.derived.has_older_containers;
+        // What is declared leaves no tombstone, so the host and any container that is older than this run may have a table.
+        self.services.ever_had |= are_there
+            || self.objects.ever_had(Kind::Service)
+            || self.derived.has_older_containers
+            || self.exposure.is_exposed();
         self.services.ever_had
     }
 

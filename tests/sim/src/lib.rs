@@ -33,6 +33,8 @@ mod clones;
 mod commands;
 mod dataplane;
 mod decisions;
+#[cfg(test)]
+mod declared;
 mod disk;
 mod effects;
 mod handover;

@@ -1,0 +1,70 @@
+//! Services that containers declare by their labels.
+
+use std::collections::BTreeSet;
+
+use weft_api::policy::SetLabels;
+use weft_api::service::{NAME_LABEL, PORTS_LABEL};
+
+use crate::commands::Request;
+use crate::handover::Outcome;
+use crate::world::World;
+
+/// Starts a container that declares the service `web`.
+fn declare(world: &mut World, n: usize) {
+    let c = world.launch(n);
+    world.run_secs(2);
+    let id = world.model.containers[c].api_id();
+    let labels = [(NAME_LABEL, "web"), (PORTS_LABEL, "80")];
+    let labels = SetLabels {
+        engine: Some(
+            labels
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .into(),
+        ),
+        operator: None,
+    };
+    world.command(n, Request::Other, |peer, now| {
+        peer.set_labels(&id, labels, now)
+    });
+    world.run_secs(2);
+}
+
+/// The service's address, as the peers that run have it.
+fn addresses(world: &World) -> BTreeSet<Option<String>> {
+    let running = world.peers.iter().filter_map(|peer| peer.up.as_ref());
+    running
+        .map(|up| Some(up.service("web")?.spec().addresses[0].to_string()))
+        .collect()
+}
+
+#[test]
+fn a_declared_service_has_one_address_after_a_partition_and_keeps_it_while_it_has_containers() {
+    for seed in 0..5 {
+        let mut world = World::of(seed, 3);
+        world.has_objects = true;
+        world.connect(1, 0);
+        world.connect(2, 0);
+        world.launch(0);
+        world.settle();
+        world.net.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
+        world.run_secs(45);
+        declare(&mut world, 1);
+        declare(&mut world, 2);
+        assert_eq!(addresses(&world).len(), 2);
+        world.net.heal();
+        world.run_secs(90);
+        let agreed = addresses(&world);
+        assert!(agreed.len() == 1 && !agreed.contains(&None), "{agreed:?}");
+
+        world.kill(2, true);
+        world.run_secs(120);
+        assert!(world.hand_over(1, Outcome::Done));
+        assert_eq!(addresses(&world), agreed);
+        world.restart(1);
+        world.run_secs(5);
+        assert_eq!(addresses(&world), agreed);
+        world.kill(1, true);
+        world.run_secs(60);
+        assert_eq!(addresses(&world), [None].into());
+    }
+}
