@@ -39,6 +39,36 @@ fn containers_on_three_hosts_find_each_other_by_name_with_routers_of_both_kinds(
     start_container(&bed, "node03", "app04", &["--net=weft"]);
     bed.pings("node01", "app01", "app04");
     bed.pings("node03", "app04", "app01");
+
+    // The image is upgraded as the manual says.
+    let pings = "ping -q -i 0.02 app03 >/tmp/pings & until [ -e /tmp/end ]; do sleep 0.1; done; kill -INT $!; wait; touch /tmp/ended";
+    bed.ok(
+        "node01",
+        &["docker", "exec", "-d", "app01", "sh", "-c", pings],
+    );
+    let next = command_of_the_readme().replace("--name weft ", "--name next ");
+    bed.sh("node03", &next.replace("HOST1", "node01"));
+    eventually("the new container has taken over", SOON, || {
+        let probe = bed.on("node03", &["docker", "exec", "next", "weft", "probe"]);
+        ensure(probe.code == Some(0), probe.said)
+    });
+    bed.sh("node03", "docker stop weft; docker rm weft");
+    start_container(&bed, "node03", "app05", &["--net=weft"]);
+    bed.pings("node01", "app01", "app05");
+    let end = "touch /tmp/end; until [ -e /tmp/ended ]; do sleep 0.1; done; cat /tmp/pings";
+    let pings = bed.ok("node01", &["docker", "exec", "app01", "sh", "-c", end]);
+    let counts = pings
+        .lines()
+        .find(|line| line.contains("transmitted"))
+        .unwrap();
+    let counts: Vec<u32> = counts
+        .split(' ')
+        .filter_map(|word| word.parse().ok())
+        .collect();
+    assert!(
+        counts[0] > 10 && counts[0] - counts[1] <= 1,
+        "the last may be under way: {pings}"
+    );
 }
 
 #[test]

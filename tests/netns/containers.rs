@@ -224,8 +224,8 @@ fn names_are_added_looked_up_and_removed() {
     let first = format!("{}/12", c2.trim());
     lab.ok("host2", &["weft", "detach", &first, "netns:c2"]);
     looked_up("c2", &["10.99.0.5"]);
-    // Names of a router that stops go with it.
-    lab.ok("host2", &["weft", "stop"]);
+    // Names of a host that leaves go with it.
+    lab.ok("host2", &["weft", "reset"]);
     looked_up("printer", &[]);
     looked_up("c2", &[]);
 }

@@ -1,6 +1,6 @@
 //! What goes into a peer, and what comes out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use weft_api::survey::Survey;
@@ -155,5 +155,14 @@ pub enum Answer {
     /// The address that a container holds.
     Address(Cidr),
     /// What the hosts said of themselves, and how far the others have followed drains.
-    Survey(Survey, BTreeMap<PeerName, crate::Followed>),
+    Survey(Survey, BTreeMap<PeerName, Followed>),
+}
+
+/// How far a host's kernel has followed the drains that it knows of.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Followed {
+    /// Whether its containers and the host have the present tables.
+    pub is_current: bool,
+    /// The addresses of the containers that are not healthy.
+    pub out_of_service: BTreeSet<IpAddr>,
 }

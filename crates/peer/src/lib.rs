@@ -56,13 +56,14 @@ pub use self::config::{Config, DnsConfig, IpamConfig, MeshConfig, Rule};
 pub use self::datapaths::DatapathChanges;
 pub use self::failure::{Failure, FailureKind};
 pub use self::handover::Handover;
-pub use self::io::{AddressMessage, Answer, Effect, Ended, Input, Pending, Setting, Ticket};
+pub use self::io::{
+    AddressMessage, Answer, Effect, Ended, Followed, Input, Pending, Setting, Ticket,
+};
 pub use self::kubernetes::{ClusterPolicy, ClusterView};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
 pub use self::objects::Object;
 pub use self::objects::addresses::holder;
 pub use self::objects::password::Origin;
-pub use self::services::Followed;
 use self::services::Services;
 pub use self::status::{
     Counters, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView,

@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
 use weft_api::Cidr;
 use weft_api::service::{HEALTH_LABEL, HEALTHY};
 use weft_desired::gateway::{Gateway, rank};
@@ -22,7 +21,7 @@ use weft_wire::{Network, PeerName};
 use crate::containers::declared::Allocator;
 use crate::objects::addresses::{Reservations, holder};
 use crate::outbox::Outbox;
-use crate::{Peer, convert};
+use crate::{Followed, Peer, convert};
 
 /// How long the backends of a host that is out of reach are waited for, if no others are left.
 const LOST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -42,15 +41,6 @@ pub(crate) struct Services {
     lost: BTreeMap<PeerName, Option<Instant>>,
     /// Whether containers may have a table of services.
     ever_had: bool,
-}
-
-/// How far a host's kernel has followed the drains that it knows of.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Followed {
-    /// Whether its containers and the host have the present tables.
-    pub is_current: bool,
-    /// The addresses of the containers that are not healthy.
-    pub out_of_service: BTreeSet<IpAddr>,
 }
 
 impl Services {

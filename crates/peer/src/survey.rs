@@ -17,8 +17,7 @@ use weft_wire::PeerName;
 
 use crate::host_message::{ANSWER, QUESTION, header, is_understood_by};
 use crate::mesh::Mesh;
-use crate::services::Followed;
-use crate::{Answer, Effect, Now, Ticket};
+use crate::{Answer, Effect, Followed, Now, Ticket};
 
 /// How long hosts have for their answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

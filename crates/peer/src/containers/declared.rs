@@ -84,9 +84,9 @@ impl Declared {
     }
 
     /// Derives the services anew, but for those that an operator has `added`; returns whether they have changed.
-    pub(crate) fn review<'a>(
+    pub(crate) fn review(
         &mut self,
-        [local, remote]: [&mut dyn Iterator<Item = &'a Arc<Container>>; 2],
+        [local, remote]: [&mut dyn Iterator<Item = &Arc<Container>>; 2],
         added: impl Fn(&str) -> bool,
         allocator: &mut impl Allocator,
         now: Instant,

@@ -112,7 +112,12 @@ impl Peer {
                 ConnectionState::Pending if connection.peer.is_none() => {
                     target.and_then(|status| status.last_error.as_ref())
                 }
-                _ => Some(&connection.info).filter(|info| !info.is_empty()),
+                ConnectionState::Pending
+                | ConnectionState::Retrying
+                | ConnectionState::Failed
+                | ConnectionState::Connecting => {
+                    Some(&connection.info).filter(|info| !info.is_empty())
+                }
             };
             if let Some(why) = why.filter(|_| is_ours && !is_us && !is_reached) {
                 lost.insert(

@@ -136,8 +136,8 @@ fn only_the_first_interface_of_a_container_brings_routes() {
         let endpoint = |first: char, sandbox: &str| {
             json!({ "NetworkID": NETWORK, "EndpointID": format!("{first}b91aa3708f1"),
                 "SandboxKey": sandbox, "Interface": {
-                    "Address": format!("10.32.0.{}/16", u32::from(first)),
-                    "AddressIPv6": format!("fd57:1::{first}/64"), "MacAddress": "" } })
+                    "Address": format!("10.32.{}.1/24", u32::from(first)),
+                    "AddressIPv6": format!("fd57:{first}::1/64"), "MacAddress": "" } })
         };
         let joined = async |first, sandbox| {
             let endpoint = endpoint(first, sandbox);
@@ -156,7 +156,7 @@ fn only_the_first_interface_of_a_container_brings_routes() {
         assert_eq!(joined('c', other).await, 2);
         let used = addresses_in_use().await.unwrap();
         assert_eq!(used.len(), 6, "{used:?}");
-        assert!(used.contains(&"fd57:1::a".parse().unwrap()));
+        assert!(used.contains(&"fd57:a::1".parse().unwrap()));
         for first in ['a', 'b'] {
             let gone = endpoint(first, one);
             dockerd.ok("NetworkDriver.Leave", gone).await;
