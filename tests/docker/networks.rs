@@ -79,7 +79,7 @@ fn the_network_made_at_launch_joins_the_containers_of_two_hosts() {
 }
 
 #[test]
-fn a_missing_or_wedged_router_is_an_error_at_once_and_its_return_makes_things_work() {
+fn a_missing_or_wedged_router_is_an_error_soon_and_its_return_makes_things_work() {
     let bed = hosts_with_networks(1);
     let host = "node01";
     start(&bed, host, "app01", &["--net=weft"]);

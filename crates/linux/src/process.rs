@@ -49,3 +49,17 @@ pub fn kill(pid: u32) -> std::io::Result<()> {
         nix::sys::signal::Signal::SIGKILL,
     )?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn signals_are_read_as_engines_write_them() {
+        for text in ["3", "QUIT", "SIGQUIT", "sigquit"] {
+            assert_eq!(signal_number(text), Some(3), "{text}");
+        }
+        assert_eq!(signal_number("SIGRTMIN+3"), Some(37));
+        assert_eq!(signal_number(""), None);
+    }
+}

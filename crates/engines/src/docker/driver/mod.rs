@@ -203,7 +203,8 @@ impl Plugin {
         if self.silent.load(Ordering::Relaxed) {
             // Any answer will do, an error too: it comes again, in a moment, to the call itself.
             let limit = self.time_limit / PART;
-            let answered = timeout(limit, self.router.network()).await;
+            let impatient = Client::new(self.router.socket());
+            let answered = timeout(limit, impatient.network()).await;
             answered.map_err(|_| PluginError::Silent(limit)).map(drop)?;
             self.silent.store(false, Ordering::Relaxed);
         }
