@@ -61,7 +61,7 @@ pub const GATEWAY_ROUTES: &str = "/routes/{container}";
 pub const SERVICES: &str = "/services";
 /// `DELETE`: 204.
 pub const SERVICE: &str = "/services/{service}";
-/// `PUT` with [`SetHealth`](crate::service::SetHealth): [`HealthSet`](crate::service::HealthSet).
+/// `PUT` with [`SetHealth`]: [`HealthSet`].
 pub const BACKEND: &str = "/backend";
 /// `GET`: 204, when the container reaches services or after some seconds.
 pub const SERVICE_CLIENT: &str = "/clients/{container}";
