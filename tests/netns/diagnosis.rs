@@ -155,7 +155,7 @@ fn a_router_logs_json_more_when_told_so_and_a_bundle_has_it_all_but_the_password
     assert_eq!(again.code, Some(1), "{again:?}");
 
     lab.ok("host1", &["weft", "log-level", "info"]);
-    lab.ok("host2", &["weft", "stop"]);
+    lab.ok("host2", &["weft", "reset"]);
     eventually("news is logged", SOON, || {
         ensure(lines().lines().any(|line| is_news(&line)), "no news")
     });
