@@ -34,6 +34,9 @@ pub struct HandedRouter {
     /// The peer that each target is known to lead to.
     targets: Vec<(Target, PeerName)>,
     connections: Vec<Connection>,
+    /// Those that end with the predecessor. The data plane may have keys for them.
+    #[serde(default)]
+    ended: Vec<ConnId>,
 }
 
 /// Which network a router is in.
@@ -94,17 +97,22 @@ impl Router {
             .iter()
             .filter(|(peer, _)| !self.is_muted(**peer));
         let targets = self.targets().into_iter();
+        let connections: Vec<_> = peers
+            .filter_map(|(_, conn)| self.hand_over_connection(*conn, now))
+            .collect();
+        let all = self.conns.links.iter().map(|(conn, _)| *conn);
         HandedRouter {
             terms: self.terms(),
             membership: self.membership(),
             epoch: Moment::of(self.epoch, now),
             last_conn: self.conns.last,
+            ended: all
+                .filter(|conn| connections.iter().all(|one| one.conn != *conn))
+                .collect(),
             targets: targets
                 .filter_map(|status| Some((status.target, status.peer?)))
                 .collect(),
-            connections: peers
-                .filter_map(|(_, conn)| self.hand_over_connection(*conn, now))
-                .collect(),
+            connections,
         }
     }
 
@@ -120,6 +128,12 @@ impl Router {
         }
         let is_same_network = handed.membership == self.membership();
         let may_go_on = is_same_network && handed.terms == self.terms();
+        self.events.extend(
+            handed
+                .ended
+                .into_iter()
+                .map(|conn| Event::Uninstall { conn }),
+        );
         for connection in handed.connections {
             let conn = connection.conn;
             let is_same =
