@@ -33,6 +33,11 @@ pub const LOCAL: u32 = 2;
 /// The name of a chain or a set.
 pub type Name = Arc<str>;
 
+/// The name of a set or chain for one IP version, such as `host_ip6`.
+pub(crate) fn versioned(name: &str, ip: Ip) -> Name {
+    format!("{name}_{}", ip.name()).into()
+}
+
 /// The packets that a table sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {

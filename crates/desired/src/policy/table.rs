@@ -237,10 +237,5 @@ impl Way {
     }
 }
 
-/// The name of the set for one IP version, such as `host_ip6`.
-fn versioned(name: &str, ip: Ip) -> Name {
-    format!("{name}_{}", ip.name()).into()
-}
-
 #[cfg(test)]
 mod tests;

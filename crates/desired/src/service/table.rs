@@ -28,7 +28,7 @@ use weft_api::service::{Port, Protocol};
 use crate::changed::changed;
 use crate::nft::{
     Chain, Family, Field, Hook, Ip, LOCAL, Map, Name, Rule, Set, Source, Table, TableId, Type,
-    Verdict,
+    Verdict, versioned,
 };
 use crate::policy::Container;
 use crate::service::backends::balance;
@@ -301,10 +301,6 @@ fn loopback(ip: Ip) -> Cidr {
         Ip::V4 => Cidr::of([127, 0, 0, 0].into(), 8),
         Ip::V6 => Cidr::of(Ipv6Addr::LOCALHOST.into(), 128),
     }
-}
-
-fn versioned(name: &str, ip: Ip) -> Name {
-    format!("{name}_{}", ip.name()).into()
 }
 
 #[cfg(test)]

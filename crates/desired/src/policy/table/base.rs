@@ -8,13 +8,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::blocks::{Rules, drop_counters, types};
-use super::{TABLE, Way, spoofing, versioned};
+use super::{TABLE, Way, spoofing};
 use crate::nft::Field::{
     self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, IpFragOff, L4proto, Oifname,
     Priority, Saddr, Skuid, Sport,
 };
 use crate::nft::protocol::{ICMP, ICMPV6, SCTP, TCP, UDP};
-use crate::nft::{Chain, Hook, Ip, Map, Rule, Set, Table, Type};
+use crate::nft::{Chain, Hook, Ip, Map, Rule, Set, Table, Type, versioned};
 use crate::policy::Direction;
 use crate::tables::interlock::{EGRESS_STAMP, INGRESS_STAMP, PORT_PREFIX, RESOLVER_PREFIX};
 
