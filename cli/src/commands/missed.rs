@@ -18,7 +18,7 @@ type Hosts = BTreeMap<PeerName, String>;
 #[derive(Debug, Default)]
 pub(super) struct Missed {
     down: Hosts,
-    /// Within reach, but with release 0.1, which has no policies, services, gateways or further passwords.
+    /// With release 0.1, which has no policies, services, gateways or further passwords, whether it is reached or not.
     too_old: Hosts,
     /// All hosts that own addresses.
     owners: BTreeSet<PeerName>,
@@ -51,7 +51,8 @@ impl Missed {
         for peer in &report.router.peers {
             if peer.reachable == Reach::Unreachable {
                 missed.down.extend([host(peer.name, &peer.nickname)]);
-            } else if peer
+            }
+            if peer
                 .version
                 .as_deref()
                 .is_some_and(|version| version.starts_with("0.1."))
@@ -155,5 +156,9 @@ mod tests {
         let named = ["host2".to_owned(), report.router.peers[2].name.to_string()];
         let summary = Missed::of(&report).except(&named).summary().unwrap();
         assert_eq!(summary, "host5 is down");
+
+        report.router.peers[1].reachable = Reach::Unreachable;
+        let summary = Missed::of(&report).summary().unwrap();
+        assert_eq!(summary, "host2, host3, host5 are down; host2 is too old");
     }
 }
