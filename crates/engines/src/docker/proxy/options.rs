@@ -60,15 +60,18 @@ impl HostNames {
     }
 }
 
-/// Puts a container's address on the network where `docker inspect` has Docker's own.
+/// Puts a container's address on the network where `docker inspect` has Docker's own: at the top, and in the network
+/// `bridge`, which is the only place from version 1.52 of the API on.
 pub(super) fn show_address(inspected: &mut Value, cidr: Cidr, mac: Option<MacAddr>) {
-    let Some(settings) = inspected["NetworkSettings"].as_object_mut() else {
-        return;
-    };
-    settings.insert("IPAddress".to_owned(), json!(cidr.addr().to_string()));
-    settings.insert("IPPrefixLen".to_owned(), json!(cidr.prefix()));
-    if let Some(mac) = mac {
-        settings.insert("MacAddress".to_owned(), json!(mac.to_string()));
+    for place in ["/NetworkSettings", "/NetworkSettings/Networks/bridge"] {
+        let Some(settings) = inspected.pointer_mut(place).and_then(Value::as_object_mut) else {
+            continue;
+        };
+        settings.insert("IPAddress".to_owned(), json!(cidr.addr().to_string()));
+        settings.insert("IPPrefixLen".to_owned(), json!(cidr.prefix()));
+        if let Some(mac) = mac {
+            settings.insert("MacAddress".to_owned(), json!(mac.to_string()));
+        }
     }
 }
 
@@ -109,5 +112,12 @@ mod tests {
         show_address(&mut inspected, "10.32.0.1/12".parse().unwrap(), None);
         let expected = json!({ "NetworkSettings": { "IPAddress": "10.32.0.1", "IPPrefixLen": 12, "Ports": {} } });
         assert_eq!(inspected, expected);
+
+        let mut inspected = json!({ "NetworkSettings": { "Networks": { "bridge": { "IPAddress": "172.17.0.2" } } } });
+        show_address(&mut inspected, "10.32.0.1/12".parse().unwrap(), None);
+        assert_eq!(
+            inspected["NetworkSettings"]["Networks"]["bridge"]["IPAddress"],
+            "10.32.0.1"
+        );
     }
 }
