@@ -103,6 +103,9 @@ pub fn run(
         );
     }
     weft_linux::allocator::use_one_heap();
+    if let Err(error) = weft_linux::process::raise_file_limit() {
+        debug!(%error, "the limit of open files stays");
+    }
     let derive = |password: &Password| Psk::derive(password.as_str(), &args.identity.cluster);
     let psk = password.map(derive).transpose()?;
     let runtime = executor::new()?;

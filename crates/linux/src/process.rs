@@ -50,6 +50,16 @@ pub fn kill(pid: u32) -> std::io::Result<()> {
     )?)
 }
 
+/// Lets this process open as many files as its hard limit allows. Engines and shells set a soft one of 1,024.
+///
+/// # Errors
+/// The kernel refuses.
+pub fn raise_file_limit() -> std::io::Result<()> {
+    use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
+    let (_, hard) = getrlimit(RLIMIT_NOFILE)?;
+    Ok(setrlimit(RLIMIT_NOFILE, hard, hard)?)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
