@@ -3,7 +3,7 @@
 //! [`types`] has the requests and responses, [`report`] the large response behind `weft status` and `weft report`,
 //! [`survey`] the status of all hosts, [`policy`] network policies, [`gateway`] gateways, [`service`] services,
 //! [`bypass`] the ways round policies, [`project`] the names of Compose projects, [`restart`] the state restored to
-//! restarted containers, and [`routes`] the paths. The server is in the root package.
+//! restarted containers, [`cni`] what the CNI plugin reports, and [`routes`] the paths. The server is in the root package.
 //! The client is `client`, behind the feature of that name, so that crates that only need the types open no sockets.
 //!
 //! Invariant: nothing outside this crate and `wire` is serialized; the state machines' own types are converted to these
@@ -14,6 +14,7 @@ pub mod bypass;
 mod cidr;
 #[cfg(feature = "client")]
 pub mod client;
+pub mod cni;
 pub mod gateway;
 pub mod policy;
 pub mod project;

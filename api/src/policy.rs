@@ -199,10 +199,12 @@ pub fn selectable(labels: BTreeMap<String, String>) -> BTreeMap<String, String> 
         .collect()
 }
 
+/// The engine label of a container whose real labels are unknown. Every policy isolates such a container.
+pub const LABELS_LOST: &str = "weft.labels-lost";
 /// Maximum number of labels that an engine, or an operator, gives one container.
 pub const MAX_LABELS: usize = 1024;
 /// Maximum length of a label, in bytes.
-const MAX_LABEL: usize = 1024;
+pub const MAX_LABEL: usize = 1024;
 /// Stands for the value of a longer label.
 const TOO_LONG: &str = "(too long)";
 

@@ -71,7 +71,7 @@ impl ContainerId {
         // `cni:NETWORK:CONTAINER:INTERFACE`
         let by_cni = self
             .0
-            .strip_prefix("cni:")
+            .strip_prefix(crate::cni::PREFIX)
             .and_then(|id| id.split(':').nth(1));
         let id = by_cni.unwrap_or(&self.0);
         id.get(..12).filter(|_| is_engine_id(id)).unwrap_or(id)

@@ -1,5 +1,8 @@
 //! The client and output that commands share, and their errors.
 
+use std::io::{self, IsTerminal};
+
+use anyhow::ensure;
 use serde::Serialize;
 use thiserror::Error;
 use weft_api::{CallError, Client};
@@ -12,6 +15,11 @@ use crate::{Output, exit, with_causes};
 pub(crate) struct Missing(pub(crate) String);
 
 pub(crate) type Done = anyhow::Result<()>;
+
+/// Whether somebody is there to answer a question.
+pub(crate) fn is_interactive() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
 
 /// The router's refusal among the causes of an error, if there is one.
 pub(crate) fn call(error: &anyhow::Error) -> Option<&CallError> {
@@ -43,6 +51,21 @@ impl Caller {
     /// Prints notes alongside the result.
     pub(crate) fn explain(&mut self, notes: &[String]) {
         notes.iter().for_each(|note| self.output.note(note));
+    }
+
+    /// On a terminal, asks whether to go on, and fails unless the answer is yes.
+    pub(crate) fn confirm(&mut self) -> Done {
+        if !is_interactive() {
+            return Ok(());
+        }
+        self.output.note("go on? [y/N]");
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        ensure!(
+            matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"),
+            "nothing was changed"
+        );
+        Ok(())
     }
 
     pub(crate) fn show<T: Serialize>(

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use tracing::info;
+use weft_api::policy::LABELS_LOST;
 use weft_ipam::{Addr, Allocation, Cidr, ContainerId, Saved};
-use weft_peer::state::LABELS_LOST;
 use weft_wire::PeerName;
 
 use super::{BindingState, Links, PoolState, RingError, State};

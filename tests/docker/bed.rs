@@ -5,8 +5,8 @@
 //!                         |                |                |
 //!                      node01           node02           node03        10.77.0.1, .2, .3
 //! ```
-//! A host is a set of namespaces (network, mount, uts, ipc, pid) with its own `/run`, `/etc` and `/var/lib`,
-//! so that every program finds its usual paths and none sees another host's. Its dockerd starts its own
+//! A host is a set of namespaces (network, mount, uts, ipc, pid) with its own `/run`, `/etc`, `/opt`,
+//! `/usr/local` and `/var/lib`, so that every program finds its usual paths and none sees another host's. Its dockerd starts its own
 //! containerd. One kill of the host's first process ends all of it: daemons, containers, routers.
 //!
 //! Invariant: nothing is changed in the namespaces of whoever runs this; what is left behind by a bed that is
@@ -172,6 +172,11 @@ impl Bed {
         self.host(host).folder.join(root).join(rest)
     }
 
+    /// All that a host has written to its disk and to `/run`.
+    pub(crate) fn disk(&self, host: &str) -> &Path {
+        &self.host(host).folder
+    }
+
     /// A path of a host as its processes see it, mounts included.
     pub(crate) fn inside(&self, host: &str, path: &str) -> PathBuf {
         PathBuf::from(format!("/proc/{}/root{path}", self.first(host)))
@@ -274,7 +279,7 @@ impl Bed {
     }
 
     /// The cgroup all containers of this bed are in.
-    fn cgroup(&self) -> String {
+    pub(crate) fn cgroup(&self) -> String {
         let name = self.folder.path().file_name().unwrap();
         name.to_string_lossy().into_owned()
     }
@@ -303,7 +308,15 @@ impl Bed {
 
     fn start_host(&self, number: usize, folder: &Path) -> Host {
         let _ = fs::remove_dir_all(folder.join("run"));
-        for part in ["run/bin", "etc", "etc-work", "var-lib"] {
+        for part in [
+            "run/bin",
+            "etc",
+            "etc-work",
+            "local",
+            "local-work",
+            "opt",
+            "var-lib",
+        ] {
             fs::create_dir_all(folder.join(part)).unwrap();
         }
         // Another one shows that a test fails with a release that had the fault.
@@ -405,6 +418,14 @@ impl Drop for Bed {
         let _ = self.lan.wait();
         remove_cgroups(&self.cgroup());
     }
+}
+
+/// The folder or program that `xtask` has prepared and names in this variable.
+#[track_caller]
+pub(crate) fn tool(variable: &str) -> PathBuf {
+    let path = env::var_os(variable);
+    path.unwrap_or_else(|| panic!("{variable} is not set: run this by `cargo xtask`"))
+        .into()
 }
 
 /// A command that is killed when this thread ends.

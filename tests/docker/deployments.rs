@@ -4,6 +4,7 @@ use std::fs;
 
 use super::bed::Bed;
 use super::command::{SOON, ensure, eventually};
+use super::example;
 use super::images::BUSYBOX;
 
 const HOSTS: [&str; 2] = ["node01", "node02"];
@@ -38,9 +39,7 @@ fn no_request_fails_while_replicas_come_and_go() {
     for host in HOSTS {
         bed.sh(host, "weft launch node01 node02; mkdir /run/shop");
     }
-    // `WEFT_TEST_COMPOSE` names another release than this machine's.
-    let compose =
-        std::env::var("WEFT_TEST_COMPOSE").unwrap_or_else(|_| "docker-compose".to_owned());
+    let compose = example::compose();
     let deploy = |host, version, replicas: usize, in_all: usize| {
         fs::write(
             bed.path(host, "/run/shop/docker-compose.yml"),

@@ -67,7 +67,8 @@ fn pack(fill: impl FnOnce(&Path)) -> (TempDir, PathBuf) {
     (folder, tar)
 }
 
-fn busybox(root: &Path) {
+/// Fills a folder with the files of [`BUSYBOX`].
+pub(crate) fn busybox(root: &Path) {
     for folder in [
         "bin", "etc", "proc", "sys", "dev", "tmp", "root", "run", "var",
     ] {

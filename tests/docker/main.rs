@@ -1,5 +1,5 @@
 //! weft with real Docker daemons: three hosts on this machine, each with a dockerd of its own, and
-//! what people do with them. Run by `cargo xtask docker`, which installs what is needed.
+//! what people do with them; `engines` has what all container engines share. Run by `cargo xtask docker`, which installs what is needed.
 //!
 //! This target is not part of a plain `cargo test` (`test = false` in `Cargo.toml`), so nothing here ever
 //! skips itself: whoever runs it has asked for it, and what is missing is an error.
@@ -16,6 +16,8 @@ mod bed;
 mod command;
 mod deployments;
 mod docker_network;
+mod engines;
+mod example;
 mod groups;
 mod images;
 mod isolation;
@@ -26,6 +28,7 @@ mod names;
 mod networks;
 mod overhead;
 mod plain;
+mod podman;
 mod policies;
 mod routers;
 mod runtime;

@@ -30,6 +30,7 @@ mod crowd;
 mod images;
 mod manifest;
 mod outside;
+#[path = "../docker/podman.rs"]
 mod podman;
 mod pods;
 mod policies;

@@ -36,6 +36,14 @@ fn held(lab: &Lab, host: &str) -> usize {
         .count()
 }
 
+#[track_caller]
+fn holds(lab: &Lab, host: &str, count: usize) {
+    eventually("the others are freed", SOON, || {
+        let held = held(lab, host);
+        ensure(held == count, format!("{held} addresses are held"))
+    });
+}
+
 #[test]
 fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
     if !possible() {
@@ -112,7 +120,7 @@ fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
     let links = lab.ok("host2", &["ip", "netns", "exec", "tmp", "ip", "link"]);
     assert!(!links.contains("eth0"), "{links}");
 
-    // Without a router a container goes all the same, and its address is free with the next call.
+    // Without a router a container goes all the same, and its address is free when the router is back.
     lab.ok("host2", &["weft", "stop"]);
     let status = call(&lab, "host2", "STATUS", "db", &none);
     assert!(status.printed.contains("\"code\":50"), "{status:?}");
@@ -120,9 +128,20 @@ fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
     assert!(refused.printed.contains("\"code\":11"), "{refused:?}");
     call(&lab, "host2", "DEL", "db", &none).success();
     lab.ok("host2", &["weft", "launch"]);
-    assert_eq!(held(&lab, "host2"), 1);
+    holds(&lab, "host2", 0);
+
+    // CRI-O says so that no pod is left.
     answer(call(&lab, "host2", "ADD", "tmp", &none));
-    call(&lab, "host2", "DEL", "tmp", &none).success();
+    call(&lab, "host2", "GC", "db", &none).success();
+    assert_eq!(held(&lab, "host2"), 1);
+    call(
+        &lab,
+        "host2",
+        "GC",
+        "db",
+        &json!({ "cni.dev/valid-attachments": null }),
+    )
+    .success();
     assert_eq!(held(&lab, "host2"), 0);
 
     let version = answer(call(&lab, "host1", "VERSION", "web", &none));
@@ -247,4 +266,214 @@ fn podmans_driver_sets_containers_up_and_tears_them_down() {
         assert_eq!(held(&lab, "host1"), 0);
     }
     assert_eq!(answer(driver("info"))["api_version"], "1.0.0");
+}
+
+#[test]
+fn what_ends_without_a_word_is_freed_and_what_runs_keeps_its_address() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("unsaid", 1, 0, &[]);
+    let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
+    sh("for pod in one twin old; do ip netns add $pod; done");
+    let same_mac = json!({ "runtimeConfig": { "mac": "02:00:00:00:00:07" } });
+    let fixed = json!({ "runtimeConfig": { "ips": ["10.32.7.7"] } });
+    for (pod, config) in [("one", &same_mac), ("twin", &same_mac), ("old", &fixed)] {
+        answer(call(&lab, "host1", "ADD", pod, config));
+    }
+    sh("ip netns del twin");
+    holds(&lab, "host1", 2);
+    lab.crash("host1");
+    sh("ip -n old link del eth0; weft launch; ip netns add new");
+    holds(&lab, "host1", 1);
+    assert_eq!(
+        address(&answer(call(&lab, "host1", "ADD", "new", &fixed))),
+        "10.32.7.7"
+    );
+    let names = sh("weft status dns");
+    let has = |pod: &str| names.contains(&format!("{pod}.shop"));
+    assert!(
+        has("one") && has("new") && !has("twin") && !has("old"),
+        "{names}"
+    );
+}
+
+#[test]
+fn another_plugins_interface_and_routes_are_left_alone() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("foreign", 1, 0, &[]);
+    let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
+    let gateway = json!({ "isDefaultGateway": true, "ipMasq": true });
+    let nowhere = json!({ "isDefaultGateway": true, "ipam": { "routes": [{ "dst": "203.0.113.0/24", "gw": "192.0.2.1" }] } });
+    for (pod, theirs, config, code) in [
+        ("same", "eth0", &gateway, 1),
+        ("beside", "eth9", &gateway, 0),
+        ("fails", "eth9", &nowhere, 1),
+    ] {
+        sh(&format!(
+            "ip netns add {pod}; ip link add {pod} up type veth peer name {theirs} netns {pod}
+            ip -n {pod} addr add 172.30.0.2/24 dev {theirs}; ip -n {pod} link set {theirs} up
+            ip -n {pod} route add default via 172.30.0.1"
+        ));
+        let look = || {
+            sh(&format!(
+                "ip -n {pod} -4 -o addr; ip -n {pod} route | sed 's/ linkdown//'"
+            ))
+        };
+        let before = look();
+        let added = call(&lab, "host1", "ADD", pod, config);
+        assert_eq!(added.code, Some(code), "{added:?}");
+        assert!(look().contains("default via 172.30.0.1"), "{}", look());
+        let broken = json!({ "ipam": { "type": "host-local" }, "network": "a b" });
+        call(&lab, "host1", "DEL", pod, &broken).success();
+        assert_eq!((look(), held(&lab, "host1")), (before, 0));
+    }
+}
+
+#[test]
+fn keys_are_obeyed_or_named_in_the_status() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("keys", 2, 0, &[]);
+    let config = json!({
+        "isDefaultGateway": true, "ipMasq": true, "mtu": 1300, "netwrok": "blue", "dns": { "search": ["example.org"] },
+        "ipam": {
+            "ranges": [[{ "subnet": "10.46.0.0/24", "rangeStart": "10.46.0.250", "rangeEnd": "10.46.0.251" }]],
+            "routes": [{ "dst": "203.0.113.0/24", "table": 7, "priority": 9, "mtu": 1200 }],
+        },
+    });
+    let add = |host: &str, pod: &str| {
+        lab.ok(host, &["ip", "netns", "add", pod]);
+        call(&lab, host, "ADD", pod, &config)
+    };
+    let [one, two] = [("host1", "one"), ("host2", "two")].map(|(host, pod)| answer(add(host, pod)));
+    let mut addresses = [address(&one), address(&two)];
+    addresses.sort();
+    assert_eq!(addresses, ["10.46.0.250", "10.46.0.251"]);
+    let full = add("host1", "three");
+    assert!(full.printed.contains("widen the range"), "{full:?}");
+    assert_eq!(
+        one["dns"],
+        json!({ "nameservers": ["169.254.67.83"], "search": ["example.org"] })
+    );
+
+    let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
+    let has = sh("ip -n one link show eth0; ip -n one route show table 7; weft ps one.shop");
+    let gateway = one["ips"][0]["gateway"].as_str().unwrap();
+    for part in [
+        "mtu 1300",
+        &format!("via {gateway} dev eth0"),
+        "metric 9",
+        "mtu 1200",
+        &address(&one),
+    ] {
+        assert!(has.contains(part), "{part}: {has}");
+    }
+    assert!(sh("weft status").contains("network weft are not obeyed: netwrok;"));
+    call(&lab, "host1", "DEL", "one", &config).success();
+    assert!(!sh("weft status").contains("not obeyed"));
+}
+
+#[test]
+fn an_attached_container_is_labelled_by_its_name_or_namespace() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("relabel", 1, 0, &[]);
+    let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
+    sh("ip netns add web");
+    let web = address(&answer(call(&lab, "host1", "ADD", "web", &json!({}))));
+    for (label, target) in [
+        ("app=one", "netns:web"),
+        ("app=two", "web.shop"),
+        ("app=three", "id-web"),
+    ] {
+        assert_eq!(
+            sh(&format!("weft attach --label {label} {target}")).trim(),
+            web
+        );
+        sh(&format!("weft service add shop --port 80 --label {label}"));
+        eventually("it is a backend", SOON, || {
+            let listed = sh("weft service list");
+            ensure(listed.contains(" 1 container"), listed)
+        });
+    }
+    assert!(!sh("ip -n web link").contains("ethwe"));
+}
+
+#[test]
+fn published_ports_lead_to_the_container_from_everywhere_and_go_with_it() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("ports-of-host", 2, 3);
+    let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
+    sh("weft launch");
+    let port = |ip: &str, port: u16| json!({ "hostIP": ip, "hostPort": port, "containerPort": 7001, "protocol": "tcp" });
+    let plain = json!({ "isDefaultGateway": true, "ipMasq": true });
+    let (mut publishing, mut apart) = (plain.clone(), plain.clone());
+    publishing["runtimeConfig"] =
+        json!({ "portMappings": [port("", 7010), port("127.0.0.1", 7011)] });
+    apart["ipam"] = json!({ "subnet": "10.50.0.0/24" });
+    let server = answer(call(&lab, "host1", "ADD", "c1", &publishing));
+    let host = server["ips"][0]["gateway"].as_str().unwrap();
+    answer(call(&lab, "host1", "ADD", "c2", &plain));
+    answer(call(&lab, "host1", "ADD", "c3", &apart));
+    let _server = lab.helper("c1", &["seen-serve"]);
+    let is_seen_as = |from: &str, to: &str, port: &str, expected: &str| {
+        eventually(&format!("{from} asks {to}:{port}"), SOON, || {
+            let seen = lab.task(from, &["seen-as", to, port]);
+            ensure(
+                seen.last().is_some_and(|seen| seen == expected),
+                format!("{seen:?}"),
+            )
+        });
+    };
+    for filtered in ["0", "1"] {
+        sh(&format!(
+            "sysctl -qw net.bridge.bridge-nf-call-iptables={filtered}; nft flush ruleset"
+        ));
+        is_seen_as("host2", "198.18.0.1", "7010", "198.18.0.2");
+        for (from, to, port) in [
+            ("host1", "127.0.0.1", "7011"),
+            ("host1", "198.18.0.1", "7010"),
+            ("c2", "198.18.0.1", "7010"),
+            ("c1", "198.18.0.1", "7010"),
+        ] {
+            is_seen_as(from, to, port, host);
+        }
+    }
+
+    let _private = lab.helper("host1", &["seen-serve"]);
+    let towards = |place: &str, via: &str| {
+        let line = format!(
+            "sysctl -qw net.ipv4.conf.all.route_localnet=1; ip addr flush dev lo; ip route add 127.0.0.1 via {via}"
+        );
+        lab.ok(place, &["sh", "-ec", &line]);
+    };
+    towards("c2", host);
+    towards("host2", "198.18.0.1");
+    let server = address(&server);
+    for (from, to, port) in [
+        ("c2", "127.0.0.1", "7001"),
+        ("host2", "127.0.0.1", "7011"),
+        ("host2", "198.18.0.1", "7011"),
+        ("c3", &server, "7001"),
+    ] {
+        let seen = lab.task(from, &["seen-as", to, port]);
+        let is_answered = seen
+            .last()
+            .is_some_and(|seen| seen.parse::<std::net::IpAddr>().is_ok());
+        assert!(!is_answered, "{from} reaches {to}:{port}: {seen:?}");
+    }
+
+    call(&lab, "host1", "DEL", "c1", &plain).success();
+    eventually("the ports are gone", SOON, || {
+        let left =
+            sh("nft list table inet weft_expose; cat /proc/sys/net/ipv4/conf/weft/route_localnet");
+        ensure(!left.contains("7010") && left.ends_with("0\n"), left)
+    });
 }

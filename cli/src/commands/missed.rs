@@ -1,9 +1,7 @@
 //! The hosts that a change of the whole network misses: those that are down or cut off, and those too old to obey.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, IsTerminal};
 
-use anyhow::ensure;
 use weft_api::report::Reach;
 use weft_api::{Client, Report};
 use weft_wire::PeerName;
@@ -111,17 +109,7 @@ impl Missed {
             return Ok(());
         };
         caller.output.note(&format!("{summary}: {consequence}"));
-        if force || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-            return Ok(());
-        }
-        caller.output.note("go on? [y/N]");
-        let mut answer = String::new();
-        io::stdin().read_line(&mut answer)?;
-        ensure!(
-            matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"),
-            "nothing was changed"
-        );
-        Ok(())
+        if force { Ok(()) } else { caller.confirm() }
     }
 }
 

@@ -38,6 +38,7 @@ pub mod stop;
 mod tests;
 mod topology;
 mod trace;
+mod uninstall;
 mod version;
 pub mod watch;
 
@@ -72,6 +73,7 @@ pub struct GlobalArgs {
 pub enum ClientCommand {
     Stop(stop::StopArgs),
     Reset(reset::ResetArgs),
+    Uninstall(uninstall::UninstallArgs),
     Version(version::VersionArgs),
     Connect(connect::ConnectArgs),
     Forget(connect::ForgetArgs),
@@ -127,6 +129,7 @@ impl ClientCommand {
         match self {
             Self::Stop(_) => stop::run(caller).await,
             Self::Reset(args) => reset::run(caller, &args).await,
+            Self::Uninstall(args) => uninstall::run(caller, &args).await,
             Self::Version(_) => version::run(caller).await,
             Self::Connect(args) => connect::connect(caller, args).await,
             Self::Forget(args) => connect::forget(caller, args.peers).await,

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use weft_api::Cidr;
 use weft_api::service::{Port, Protocol};
 
+use crate::HostPort;
 use crate::gateway::Gateway;
 use crate::nft::protocol::{TCP, UDP};
 use crate::policy::Container;
@@ -130,6 +131,8 @@ pub struct HostFlows {
     pub containers: Vec<Arc<Container>>,
     /// The host's addresses in the network, each with whether it masquerades that subnet.
     pub exposed: Vec<(Cidr, bool)>,
+    /// The host's ports that lead to containers. None if it never had any: then such translations are other programs'.
+    pub ports: Option<Vec<HostPort>>,
 }
 
 impl HostFlows {
@@ -172,6 +175,8 @@ impl HostFlows {
                 Some((service, port, ingress)) => {
                     flow.seen_as != ingress || !services.leads_to_backend(flow, service, Some(port))
                 }
+                None if own.contains(&asked) && self.has_wrong_target(flow) => true,
+                None if own.contains(&asked) && self.host_port(flow).is_some() => false,
                 None if services.is_stale(flow) => true,
                 // It came by a port that is no longer published.
                 None if self.is_inside(flow.server.ip()) => {
@@ -184,6 +189,26 @@ impl HostFlows {
                     self.leaves(flow, own)
                         && !self.is_right_source(flow, self.gateway(flow, &users, own), own)
                 }
+            }
+        }
+    }
+
+    /// The host port that a flow to an address of the host has asked for.
+    fn host_port(&self, flow: &Flow) -> Option<&HostPort> {
+        self.ports.iter().flatten().find(|port| {
+            (port.protocol_number(), port.port) == (flow.protocol, flow.asked.port())
+                && port.is_at(flow.asked.ip())
+        })
+    }
+
+    /// Whether a flow to an address of the host goes elsewhere than its port leads now.
+    fn has_wrong_target(&self, flow: &Flow) -> bool {
+        match self.host_port(flow) {
+            Some(port) => flow.server != SocketAddr::new(port.target.addr(), port.target_port),
+            None => {
+                self.ports.is_some()
+                    && flow.asked != flow.server
+                    && self.is_inside(flow.server.ip())
             }
         }
     }
@@ -284,6 +309,58 @@ mod tests {
         }
     }
 
+    #[test]
+    fn flows_follow_the_ports_of_the_host() {
+        let own = ["192.0.2.1", "10.32.0.6"]
+            .map(|addr| addr.parse().unwrap())
+            .into();
+        let port = HostPort {
+            protocol: Protocol::Udp,
+            addr: None,
+            port: 5353,
+            target: "10.32.0.20/12".parse().unwrap(),
+            target_port: 53,
+        };
+        for (text, ports, is_stale) in [
+            (
+                "192.0.2.9 192.0.2.1:5353 10.32.0.20:53 192.0.2.9",
+                Some(vec![port]),
+                false,
+            ),
+            (
+                "10.32.0.21 10.32.0.6:5353 10.32.0.20:53 10.32.0.6",
+                Some(vec![port]),
+                false,
+            ),
+            (
+                "192.0.2.9 192.0.2.1:5353 10.32.0.21:53 192.0.2.9",
+                Some(vec![port]),
+                true,
+            ),
+            (
+                "192.0.2.9 192.0.2.1:5353 192.0.2.1:5353 192.0.2.9",
+                Some(vec![port]),
+                true,
+            ),
+            (
+                "192.0.2.9 192.0.2.1:5353 10.32.0.20:53 192.0.2.9",
+                Some(Vec::new()),
+                true,
+            ),
+            (
+                "192.0.2.9 192.0.2.1:5353 10.32.0.20:53 192.0.2.9",
+                None,
+                false,
+            ),
+        ] {
+            let host = HostFlows {
+                ports,
+                ..host(false)
+            };
+            assert_eq!(host.judge(&own)(&flow(text)), is_stale, "{text}");
+        }
+    }
+
     fn host(carries: bool) -> HostFlows {
         let service = json!({
             "name": "dns", "labels": { "app": "dns" }, "addresses": ["10.32.0.9/12"],
@@ -317,6 +394,7 @@ mod tests {
             )],
             containers,
             exposed: vec![("10.32.0.6/12".parse().unwrap(), true)],
+            ports: None,
         }
     }
 

@@ -34,6 +34,7 @@ pub use policy::PolicyRules;
 pub use report::{Applied, GatewayStatus, OtherLink, Ports, Report, Subject, Trouble};
 pub use service::ServiceRules;
 pub use tables::expose::{Exposed, Masqueraded};
+pub use tables::host_ports::HostPort;
 
 /// The longest manifest of a policy, service or gateway in bytes, so that it fits one gossip message.
 const MAX_MANIFEST: usize = 5 * 1024;

@@ -68,8 +68,10 @@ pub struct Ports {
     pub version: u64,
     /// Those that exist.
     pub present: BTreeSet<String>,
-    /// Those that the driver would make again if they were deleted.
+    /// Those that the driver would make again if they were deleted, or that went a moment ago and may be replaced.
     pub restorable: BTreeSet<String>,
+    /// The ids of the containers that all these are noted for.
+    pub containers: BTreeSet<String>,
     /// Those that pass BIG TCP packets whole.
     pub big_tcp: BTreeSet<String>,
 }

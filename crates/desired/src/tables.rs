@@ -1,6 +1,7 @@
 //! The small nftables tables, each a function of a few inputs. Policies, services and gateways have their own modules.
 
 pub mod expose;
+pub mod host_ports;
 pub mod interlock;
 pub mod resolver;
 pub mod router_advertisements;

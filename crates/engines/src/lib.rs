@@ -4,8 +4,9 @@
 //! interface, in its own namespaces. So anything with a network namespace can be attached, and the router needs no
 //! knowledge of Docker.
 //!
-//! [`attach`] has what any container needs, whatever started it. [`cni`] serves podman and Kubernetes, and [`docker`]
-//! serves Docker. [`docker_client`] is below them all, because any container may be named as Docker names it.
+//! [`attach`] has what any container needs, whatever started it. [`cni`] serves podman, Nomad, containerd and
+//! Kubernetes, [`podman`] sets that engine up, and [`docker`] serves Docker.
+//! [`docker_client`] is below them all, because any container may be named as Docker names it.
 //!
 //! Invariant: a command that fails releases everything it acquired.
 #![forbid(unsafe_code)]
@@ -15,6 +16,7 @@ mod calls;
 pub mod cni;
 pub mod docker;
 pub mod docker_client;
+pub mod podman;
 #[cfg(test)]
 mod testing;
 

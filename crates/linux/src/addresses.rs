@@ -357,7 +357,7 @@ impl Route {
         }
     }
 
-    fn message(&self) -> RouteMessage {
+    pub(crate) fn message(&self) -> RouteMessage {
         let (addr, prefix) = self.subnet;
         let mut message = match addr {
             IpAddr::V4(addr) => RouteMessageBuilder::<Ipv4Addr>::new()

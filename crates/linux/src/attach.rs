@@ -17,6 +17,7 @@ mod error;
 mod other_links;
 mod record;
 pub(crate) mod restore;
+pub mod tuning;
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
@@ -71,7 +72,7 @@ pub struct AttachSpec {
     pub dns: Option<Ipv4Addr>,
     /// Rate limit in bits per second, for each direction; none leaves it unchanged.
     pub bandwidth: Option<u64>,
-    /// Additional routes through it, as subnet and next hop.
+    /// Additional routes through it, as subnet and next hop. None replaces a route that the container has.
     pub routes: Vec<((IpAddr, u8), IpAddr)>,
     /// A note at the host's end, of at most 255 bytes.
     pub note: String,
@@ -386,10 +387,14 @@ impl Attempt {
             there.add_missing_route(multicast).await?;
         }
         if let Some(dns) = self.spec.dns {
-            there.replace_route(route((dns.into(), 32), None)).await?;
+            there
+                .add_missing_route(route((dns.into(), 32), None))
+                .await?;
         }
         for (subnet, gateway) in &self.spec.routes {
-            there.replace_route(route(*subnet, Some(*gateway))).await?;
+            there
+                .add_missing_route(route(*subnet, Some(*gateway)))
+                .await?;
         }
         Ok(())
     }

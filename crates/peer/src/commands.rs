@@ -261,6 +261,10 @@ impl Peer {
         now: Now,
     ) -> Ticket {
         self.set_uptime(now);
+        if let Some((container, _)) = &request {
+            self.containers
+                .begin_attaching(container.as_str(), now.instant);
+        }
         let ticket = self.outbox.ticket();
         self.allocations.insert(ticket, request);
         ticket

@@ -20,7 +20,7 @@ use weft_desired::gateway::Gateway;
 use weft_desired::policy::{Host, Interface};
 use weft_desired::{
     ContainerPort, Containers, Exposed, FastDatapath, GatewayInstance, GatewayRules, HostFilter,
-    HostFlows, Links, Part, PolicyRules, ServiceRules, Subject,
+    HostFlows, HostPort, Links, Part, PolicyRules, ServiceRules, Subject,
 };
 use weft_dns::{Client, FixedNames};
 use weft_gossip::Kind;
@@ -58,6 +58,8 @@ pub(crate) struct Derived {
     grace: Option<Instant>,
     /// Whether a neighbour has brought the policies up to date.
     has_caught_up: bool,
+    /// The host's ports that lead to containers; none while there never were any.
+    host_ports: Option<Vec<HostPort>>,
     /// Whether a predecessor has passed on all that other peers publish.
     is_inherited: bool,
     /// The neighbours whose connections wait for the policies, each with the version that it waits for once that is known.
@@ -97,6 +99,7 @@ impl Derived {
             clients: BTreeMap::new(),
             grace: Some(now + STARTUP_GRACE),
             has_caught_up: false,
+            host_ports: None,
             is_inherited: false,
             held: BTreeMap::new(),
         }
@@ -299,6 +302,10 @@ impl Peer {
             .iter()
             .map(|pool| convert::api_cidr(&pool.pool()))
             .collect();
+        let ports = self.containers.host_ports(&self.exposure.cidrs());
+        if !ports.is_empty() || self.derived.host_ports.is_some() {
+            self.derived.host_ports = Some(ports.clone());
+        }
         let desired = &mut self.kernel.desired;
         desired.links.set(Links {
             exposed: self.exposure.cidrs(),
@@ -317,6 +324,7 @@ impl Peer {
                 bridge: self.config.bridge.clone(),
                 control_port: self.config.mesh.port,
                 masqueraded: self.exposure.masqueraded(),
+                ports,
             }),
         });
         desired.ranges.set(ranges);
@@ -370,6 +378,7 @@ impl Peer {
         let exposed = self.exposure.cidrs().into_iter();
         HostFlows {
             services,
+            ports: self.derived.host_ports.clone(),
             gateways: gateways
                 .iter()
                 .map(|one| (one.clone(), self.gateways.is_active(one)))

@@ -124,6 +124,7 @@ impl Peer {
 
     /// Cleans up: old MACs, leftovers of containers and objects, and peers that have gone silent.
     fn maintain(&mut self, now: Now) {
+        self.release_ended_attachments(now);
         let of_services = self.service_addresses();
         let (mesh, at) = (&mut self.mesh, now.instant);
         self.containers.expire(mesh, at);
@@ -161,6 +162,16 @@ impl Peer {
                 .filter_map(|id| ContainerId::new(id).ok())
                 .collect(),
         ));
+    }
+
+    fn release_ended_attachments(&mut self, now: Now) {
+        let ended = self.containers.ended_attachments(&self.mesh, now.instant);
+        for container in ended.into_iter().filter_map(|id| ContainerId::new(id).ok()) {
+            info!(%container, "the container has no interface any more: its addresses and names are freed");
+            self.set_uptime(now);
+            self.mesh.remove_names_of(container.as_str(), now.instant);
+            self.release(&container, now);
+        }
     }
 
     /// A process is found ended twice before its resources are freed, as it may be being attached from somewhere we cannot
@@ -229,7 +240,8 @@ impl Peer {
                 stale.forwarding |=
                     self.containers
                         .interfaces
-                        .handle_ports(ports, &mut self.mesh, at)
+                        .handle_ports(ports, &mut self.mesh, at);
+                self.release_ended_attachments(now);
             }
             Report::OtherLinks(links) => self.containers.set_other_links(links),
             Report::Gateways(status) => {

@@ -207,7 +207,7 @@ impl Peer {
         }
         let mut peer = Self {
             objects: Objects::new(state, passwords),
-            containers: Containers::new(sections, start.ports.as_ref(), at),
+            containers: Containers::new(sections, start.ports.as_ref(), &mesh, at),
             networks: Networks::new(sections, config.bridge.clone(), &mut mesh, at),
             exposure: Exposure::new(sections),
             gateways: Gateways::default(),

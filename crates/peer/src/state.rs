@@ -255,9 +255,6 @@ impl From<&weft_dns::Record> for NameState {
     }
 }
 
-/// The engine label of a container whose real labels are unknown. Every policy isolates such a container.
-pub const LABELS_LOST: &str = "weft.labels-lost";
-
 /// A key of 32 bytes; `None` if the text is anything else.
 pub fn unhex_key(text: &str) -> Option<Zeroizing<[u8; 32]>> {
     let key = Zeroizing::new(unhex(text)?);

@@ -1,16 +1,20 @@
-//! `cargo xtask docker`: the scenarios with real Docker daemons, of this machine's release or another.
+//! `cargo xtask docker`: the scenarios with real container engines, and Docker of this machine's release or another.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::step::cargo;
-use crate::{debian, has, install_packages, is_root};
+use crate::{debian, engines, has, install_packages, is_root};
 
 /// The scenarios of `tests/docker/main.rs`. Nothing is skipped: what is missing is an error.
 pub(crate) fn test(release: Option<&str>, name: &str) -> Result<(), String> {
     needs_docker()?;
     let args = format!("test --workspace --locked --test docker -- --test-threads=2 {name}");
-    let mut step = cargo("docker", &args);
+    let mut step = cargo("docker", &args)
+        .env("WEFT_TEST_PODMAN", engines::podman()?)
+        .env("WEFT_TEST_CONDA", engines::nomad_and_compose()?)
+        // It comes with containerd 2.
+        .env("WEFT_TEST_CONTAINERD", docker_release("28")?);
     if let Some(release) = release {
         step = step.env("WEFT_TEST_DOCKER", docker_release(release)?);
     }
@@ -88,6 +92,7 @@ const DOCKER_NEEDS: &[(&str, &str)] = &[
     ("ip", "iproute2"),
     ("nsenter", "util-linux"),
     ("setpriv", "util-linux"),
+    ("pgrep", "procps"),
     ("strace", "strace"),
     ("strip", "binutils"),
     ("tar", "tar"),

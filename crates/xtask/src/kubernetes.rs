@@ -9,7 +9,7 @@ use std::{env, fs};
 
 use crate::docker::needs_docker;
 use crate::step::cargo;
-use crate::{debian, failed_at};
+use crate::{debian, engines, failed_at};
 
 /// The variable that names the folder of `get.sh`, which builds Kubernetes, and `kube.sh`, which runs a cluster.
 const BED: &str = "WEFT_KUBERNETES_BED";
@@ -19,7 +19,7 @@ pub(crate) fn test(name: &str) -> Result<(), String> {
     let folder = bed()?;
     needs_docker()?;
     build(&folder)?;
-    let podman = podman()?;
+    let podman = engines::podman()?;
     let args = format!("test --workspace --release --locked --test kubernetes -- {name}");
     cargo("kubernetes", &args)
         .env("WEFT_TEST_KUBERNETES", folder)
@@ -57,21 +57,4 @@ fn build(folder: &Path) -> Result<(), String> {
         debian::finish(&mut Command::new(folder.join("get.sh")))?;
     }
     Ok(())
-}
-
-/// A folder with podman, of a release that has network drivers, and all that it needs.
-fn podman() -> Result<PathBuf, String> {
-    let root = debian::cache("podman")?;
-    if !root.join("complete").exists() {
-        debian::unpack_whole("trixie", &["podman", "runc"], &root)?;
-        for program in [
-            "usr/bin/podman",
-            "usr/bin/conmon",
-            "usr/lib/podman/netavark",
-            "usr/sbin/runc",
-        ] {
-            debian::take_own_libraries(&root, program)?;
-        }
-    }
-    Ok(root)
 }

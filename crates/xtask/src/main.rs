@@ -7,6 +7,7 @@
 mod bench;
 mod debian;
 mod docker;
+mod engines;
 mod fuzz;
 mod iperf;
 mod kubernetes;

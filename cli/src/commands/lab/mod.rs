@@ -121,6 +121,11 @@ fn succeed(result: Result<()>) -> Result<ExitCode> {
     result.map(|()| ExitCode::SUCCESS)
 }
 
+/// Whether this process runs on a host or in a container of a lab.
+pub(super) fn is_inside() -> bool {
+    std::path::Path::new(mounts::BIN).exists()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

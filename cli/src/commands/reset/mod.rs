@@ -6,6 +6,7 @@
 mod docker;
 mod foreign_state;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
@@ -14,8 +15,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use weft_api::{CallError, Client};
+use weft_api::{CallError, Client, ContainerId};
 use weft_engines::attach::HOST_PREFIX;
+use weft_engines::attach::list::list;
 use weft_engines::docker::proxy::{Daemon, own_socket, place, socket_beside};
 use weft_engines::docker::runtime::late;
 use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
@@ -25,13 +27,14 @@ use weft_linux::files::try_lock;
 use weft_linux::resolver_address::remove_dns_address;
 use weft_linux::{Netlink, bridge_link, forward, ownership, reconcile};
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, Done, is_interactive};
 use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
 use crate::commands::setup::docker::still_used;
 use crate::commands::stop::wait_until_stopped;
 use crate::flag_parsers::{
     DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, Ifname, runtime_copy_beside, socket,
 };
+use crate::output::joined;
 use docker::end_plugin;
 
 /// Remove all that weft keeps and made on this host
@@ -43,7 +46,7 @@ use docker::end_plugin;
 Example:
   weft reset   when the host leaves the network for good")]
 pub struct ResetArgs {
-    /// Reset even if the router is not running
+    /// Reset without asking, and even if the router is not running
     ///
     /// Its addresses are not handed over then: run `weft rmpeer` with its name on another peer.
     #[arg(long)]
@@ -82,8 +85,39 @@ pub struct ResetArgs {
 }
 
 pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> Done {
+    if is_interactive() && !args.force {
+        if let Some(attached) = attached(&caller.client).await {
+            caller
+                .output
+                .note(&format!("these containers lose the network: {attached}"));
+            caller.confirm()?;
+        }
+    }
     let notes = reset(&caller.client, args).await?;
     caller.explain(&notes);
+    Ok(())
+}
+
+/// The containers that have an interface on the network, if there are any.
+pub(super) async fn attached(client: &Client) -> Option<String> {
+    let listed = list(client, &[])
+        .await
+        .ok()?
+        .into_iter()
+        .map(|one| one.container);
+    let containers: BTreeSet<String> = listed.filter(|name| name != ContainerId::EXPOSE).collect();
+    (!containers.is_empty()).then(|| joined(containers, ", "))
+}
+
+/// Refuses to go on without the router, if that would lose addresses.
+pub(super) fn ensure_nothing_to_hand_over(args: &ResetArgs) -> Done {
+    let state = args.state_dir.join(STATE_FILE);
+    if state.exists() && !foreign_state::is_foreign(&state) && !args.force {
+        bail!(
+            "weft is not running, so this peer's addresses ({}) cannot be handed to another: run `weft launch` first, or `weft reset --force` and then `weft rmpeer` on another peer",
+            args.state_dir.display()
+        );
+    }
     Ok(())
 }
 
@@ -143,14 +177,7 @@ pub(crate) async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Res
             None => "this peer had no addresses that others could take".to_owned(),
         },
         Err(CallError::NotRunning { .. }) => {
-            let state = args.state_dir.join(STATE_FILE);
-            if state.exists() && !foreign_state::is_foreign(&state) && !args.force {
-                bail!(
-                    "weft is not running, so this peer's addresses ({}) cannot be handed to another: run `weft launch` first, or `weft reset --force` and then `weft rmpeer` on another peer",
-                    args.state_dir.display()
-                );
-            }
-            return Ok(Vec::new());
+            return ensure_nothing_to_hand_over(args).map(|()| Vec::new());
         }
         Err(error @ CallError::Refused { .. }) if args.force => {
             format!("this peer's addresses were not handed over: {error}")

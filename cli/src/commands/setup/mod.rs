@@ -2,6 +2,7 @@
 
 pub(super) mod docker;
 mod kubernetes;
+pub(super) mod record;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,18 +10,21 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use weft_engines::cni::setup;
+use weft_engines::podman;
 
 use self::docker::{SetupDockerArgs, SetupDockerPluginArgs};
 use self::kubernetes::SetupKubernetesArgs;
 use crate::caller::{Caller, Done};
 use crate::weave_name;
 
-/// Set up Docker, podman or Kubernetes on this host to use weft
+/// Set up Docker, podman, Nomad or Kubernetes on this host to use weft
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
   weft setup docker       once, for `docker run --runtime=weft` and for `weft env`
-  weft setup cni          for podman 4
+  weft setup podman       for podman 5
+  weft setup nomad        on each client of Nomad
+  weft setup cni          for containerd and podman 4
   weft setup kubernetes   on a node where weft runs as a service")]
 pub struct SetupArgs {
     /// To what.
@@ -47,8 +51,12 @@ pub enum SetupCommand {
     Kubernetes(SetupKubernetesArgs),
     /// Put the network driver `weft` where podman looks for it from release 5 on
     ///
-    /// Then: `podman network create -d weft NAME`, and `podman run --network NAME`.
+    /// Then: `podman network create -d weft NAME`, and `podman run --network NAME`. Quadlets start after weft's service.
     Podman(SetupPodmanArgs),
+    /// Put the CNI plugin and a network `weft` where Nomad looks for them
+    ///
+    /// Then a group with `network { mode = "cni/weft" }` is on the network, as GROUP.JOB.weft.local.
+    Nomad(SetupNomadArgs),
     /// Install weft's plugin for the networks of a swarm
     ///
     /// On every node of the swarm, once, while the router runs. Then on a manager: `docker network create -d
@@ -81,8 +89,22 @@ pub struct SetupPodmanArgs {
     #[arg(long)]
     pub undo: bool,
     /// Where network drivers are
-    #[arg(long, value_name = "DIR", default_value = weft_engines::cni::setup::DRIVER_DIR)]
+    #[arg(long, value_name = "DIR", default_value = podman::DRIVER_DIR)]
     pub driver_dir: PathBuf,
+}
+
+/// Arguments of `setup nomad`.
+#[derive(Debug, Clone, Args)]
+pub struct SetupNomadArgs {
+    /// Take plugin and network away again
+    #[arg(long)]
+    pub undo: bool,
+    /// Where plugins are: the client's `cni_path`
+    #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = setup::BIN_DIR)]
+    pub bin_dir: PathBuf,
+    /// Where networks are described: the client's `cni_config_dir`
+    #[arg(long, value_name = "DIR", default_value = setup::NOMAD_CONF_DIR)]
+    pub conf_dir: PathBuf,
 }
 
 /// Arguments of `setup weave`.
@@ -97,49 +119,82 @@ pub struct SetupWeaveArgs {
 }
 
 pub(super) async fn run(caller: &mut Caller, args: SetupArgs) -> Done {
-    match args.what {
-        None => {
-            caller
-                .output
-                .note("there is nothing to fetch; `weft setup docker` makes weft known to Docker");
-            Ok(())
-        }
-        Some(SetupCommand::Docker(args)) => {
+    let Some(what) = args.what else {
+        caller
+            .output
+            .note("there is nothing to fetch; `weft setup docker` makes weft known to Docker");
+        return Ok(());
+    };
+    let entry = record::Entry::of(&what);
+    carry_out(caller, what).await?;
+    if let Err(error) = entry.update() {
+        caller.output.note(&format!(
+            "`weft uninstall` will not know of this, so undo it with --undo: {error}"
+        ));
+    }
+    Ok(())
+}
+
+pub(super) async fn carry_out(caller: &mut Caller, what: SetupCommand) -> Done {
+    match what {
+        SetupCommand::Docker(args) => {
             let notes = docker::setup(&args, &caller.client).await?;
             caller.explain(&notes);
             Ok(())
         }
-        Some(SetupCommand::Cni(args)) => setup_cni(caller, &args),
-        Some(SetupCommand::Kubernetes(args)) => kubernetes::run(caller, &args).await,
-        Some(SetupCommand::Podman(args)) => setup_podman(caller, &args),
-        Some(SetupCommand::DockerPlugin(args)) => setup_docker_plugin(caller, &args).await,
-        Some(SetupCommand::Weave(args)) => setup_weave(caller, &args),
+        SetupCommand::Cni(args) => setup_cni(caller, &args),
+        SetupCommand::Kubernetes(args) => kubernetes::run(caller, &args).await,
+        SetupCommand::Nomad(args) => setup_nomad(caller, &args),
+        SetupCommand::Podman(args) => setup_podman(caller, &args),
+        SetupCommand::DockerPlugin(args) => setup_docker_plugin(caller, &args).await,
+        SetupCommand::Weave(args) => setup_weave(caller, &args),
     }
 }
 
 pub(super) fn setup_cni(caller: &mut Caller, args: &SetupCniArgs) -> Done {
-    let (bin, conf) = (&args.bin_dir, &args.conf_dir);
-    if args.undo {
+    let next = "podman run --network weft IMAGE";
+    set_up_plugin(caller, args.undo, &args.bin_dir, &args.conf_dir, next)
+}
+
+fn setup_nomad(caller: &mut Caller, args: &SetupNomadArgs) -> Done {
+    let next = "restart Nomad if it runs, then use `network { mode = \"cni/weft\" }`";
+    set_up_plugin(caller, args.undo, &args.bin_dir, &args.conf_dir, next)
+}
+
+/// Installs the CNI plugin with a network and says what to do `next`, or undoes that.
+fn set_up_plugin(caller: &mut Caller, undo: bool, bin: &Path, conf: &Path, next: &str) -> Done {
+    if undo {
         setup::remove(bin, conf).context(NOT_SET_UP)?;
-        caller.explain(&setup::notes(conf));
-        return Ok(());
+    } else {
+        let [program, network] = setup::install(bin, conf).context(NOT_SET_UP)?;
+        let (program, network) = (program.display(), network.display());
+        caller
+            .output
+            .note(&format!("{program} and {network} are in place: {next}"));
     }
-    let [program, network] = setup::install(bin, conf).context(NOT_SET_UP)?;
-    let (program, network) = (program.display(), network.display());
-    let note = format!("{program} and {network} are in place: podman run --network weft IMAGE");
-    caller.output.note(&note);
     caller.explain(&setup::notes(conf));
     Ok(())
 }
 
 fn setup_podman(caller: &mut Caller, args: &SetupPodmanArgs) -> Done {
-    if args.undo {
-        return setup::unlink(&args.driver_dir, setup::DRIVER).context(NOT_SET_UP);
+    let quadlets = Path::new(podman::QUADLET_DIR);
+    let ordered = if args.undo {
+        setup::unlink(&args.driver_dir, podman::DRIVER).context(NOT_SET_UP)?;
+        podman::release_quadlets(quadlets)
+    } else {
+        let driver = setup::link(&args.driver_dir, podman::DRIVER).context(NOT_SET_UP)?;
+        let driver = driver.display();
+        caller.output.note(&format!(
+            "{driver} is in place: podman network create -d weft NAME"
+        ));
+        podman::order_quadlets(quadlets)
+    };
+    if let Err(error) = ordered {
+        caller.output.note(&format!(
+            "cannot change {}, so see to `After=weft.service` in Quadlets yourself: {error}",
+            quadlets.display()
+        ));
     }
-    let driver = setup::link(&args.driver_dir, setup::DRIVER).context(NOT_SET_UP)?;
-    let driver = driver.display();
-    let note = format!("{driver} is in place: podman network create -d weft NAME");
-    caller.output.note(&note);
     Ok(())
 }
 
@@ -174,6 +229,6 @@ fn setup_weave(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
 const NOT_SET_UP: &str = "it is not set up";
 
 /// Whether a link points to this program, or to an earlier installation of it.
-fn is_ours(link: &Path) -> bool {
+pub(super) fn is_ours(link: &Path) -> bool {
     fs::read_link(link).is_ok_and(|target| target.file_name().is_some_and(|name| name == "weft"))
 }

@@ -18,6 +18,7 @@
 //! ```text
 //!   of a connection that is there, or to a published port     as other rules say
 //!   between the bridge and one of Docker's                    drop
+//!   between two subnets that both have the host as gateway    drop
 //! ```
 //!
 //! Containers are also blocked from the router's control port: without a password, anyone who reaches it is a peer.
@@ -26,6 +27,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use weft_api::Cidr;
 
+use super::host_ports::{self, HostPort};
 use crate::nft::Field::{Daddr, Dport, Iif, Iifname, Oifname, Saddr, SaddrType};
 use crate::nft::{Chain, Family, Hook, Ip, LOCAL, Rule, Table, TableId};
 
@@ -41,6 +43,8 @@ pub struct Exposed {
     pub control_port: u16,
     /// The subnets whose addresses are translated.
     pub masqueraded: Vec<Masqueraded>,
+    /// The host's ports that lead to containers.
+    pub ports: Vec<HostPort>,
 }
 
 /// A subnet whose addresses are translated.
@@ -67,6 +71,23 @@ pub fn table<'a>(exposed: &Exposed, links: impl IntoIterator<Item = &'a str>) ->
             .ne(Oifname, bridge);
         forward.push(outbound.in_subnet(Saddr, masqueraded.cidr.subnet()).drop());
     }
+    let gateways = exposed.masqueraded.iter().filter(|one| one.is_gateway);
+    let subnets = gateways.map(|one| one.cidr.subnet());
+    for from in subnets.clone() {
+        let is_apart = |to: &Cidr| {
+            Ip::of(to.addr()) == Ip::of(from.addr())
+                && !to.contains(from.addr())
+                && !from.contains(to.addr())
+        };
+        for to in subnets.clone().filter(is_apart) {
+            forward.push(
+                Rule::new()
+                    .in_subnet(Saddr, from)
+                    .in_subnet(Daddr, to)
+                    .drop(),
+            );
+        }
+    }
     for docker in links.into_iter().filter(|link| is_docker_bridge(link)) {
         for (from, to) in [(docker, bridge), (bridge, docker)] {
             forward.push(Rule::new().eq(Iifname, from).eq(Oifname, to).drop());
@@ -87,6 +108,7 @@ pub fn table<'a>(exposed: &Exposed, links: impl IntoIterator<Item = &'a str>) ->
     table.add_chain("expose", Chain::nat(Hook::Postrouting, 100, translated));
     table.add_chain("input", Chain::filter(Hook::Input, -10, [control.drop()]));
     table.add_chain("forward", Chain::filter(Hook::Forward, -10, forward));
+    host_ports::add_chains(&mut table, bridge, &exposed.ports);
     table
 }
 

@@ -12,7 +12,7 @@ use weft_linux::attach::InterfaceView;
 use weft_linux::netns::NetNs;
 use weft_wire::MacAddr;
 
-use crate::attach::{CNI_PREFIX, IFNAME, addresses_of};
+use crate::attach::{IFNAME, addresses_of, by_cni};
 use crate::calls::held;
 use crate::docker_client::{Docker, DockerError};
 use crate::{Container, ParseTargetError, Target};
@@ -63,10 +63,27 @@ pub async fn list(client: &Client, which: &[Which]) -> anyhow::Result<Vec<Listed
             }
             Which::Container(target) => target,
         };
-        let found = Container::find(target).await?;
-        if let Some(ns) = &found.ns {
-            listed.extend(interfaces(&target.to_string(), ns).await?);
+        let (found, name) = (Container::find(target).await, target.to_string());
+        let attachments = by_cni::of(client, target, &found).await;
+        if attachments.is_empty() {
+            if let Some(ns) = &found?.ns {
+                listed.extend(interfaces(&name, ns).await?);
+            }
+            continue;
         }
+        let mut own = match &found {
+            Ok(Container { ns: Some(ns), .. }) => interfaces(&name, ns).await?,
+            Ok(_) | Err(_) => Vec::new(),
+        };
+        for one in attached_by_cni(&client.status().await?, attachments) {
+            if own.iter().all(|other| other.mac != one.mac) {
+                own.push(Listed {
+                    container: name.clone(),
+                    ..one
+                });
+            }
+        }
+        listed.extend(own);
     }
     Ok(listed)
 }
@@ -113,14 +130,12 @@ async fn of_holders(report: &Report, docker: Option<&Docker>) -> anyhow::Result<
     }
     let mut listed = vec![host(report)];
     listed.extend(of_containers(ids, docker).await?);
-    listed.extend(attached_by_cni(report));
+    listed.extend(attached_by_cni(report, by_cni::all(report)));
     Ok(listed)
 }
 
 /// Containers of podman and others, whose namespaces only their engines know: as the router has them.
-fn attached_by_cni(report: &Report) -> Vec<Listed> {
-    let mut attached = held(report);
-    attached.retain(|id, _| id.as_str().starts_with(CNI_PREFIX));
+fn attached_by_cni(report: &Report, attached: by_cni::Attachments) -> Vec<Listed> {
     attached
         .into_iter()
         .filter_map(|(id, addresses)| {

@@ -15,6 +15,7 @@ pub mod address;
 mod attachment;
 mod bandwidth;
 mod binding;
+mod by_cni;
 pub mod detach;
 mod error;
 pub mod expose;
@@ -45,9 +46,6 @@ pub(crate) use binding::register_binding;
 pub use error::AttachError;
 pub(crate) use ifname::is_ifname;
 pub use ifname::{HOST_PREFIX, IFNAME, ifname};
-
-/// The prefix of the ids of CNI attachments, which distinguishes them from Docker's container ids.
-pub(crate) const CNI_PREFIX: &str = "cni:";
 
 /// How a container is attached.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,7 +94,7 @@ pub struct Attached {
     pub notes: Vec<String>,
 }
 
-/// Puts a container on the network, or gives it further addresses.
+/// Puts a container on the network, or gives it further addresses. One that its engine has attached can get labels.
 ///
 /// # Errors
 /// See [`AttachError`]; partial changes are rolled back.
@@ -106,8 +104,19 @@ pub async fn attach(
     addresses: &[AddressSpec],
     options: &AttachOptions,
 ) -> Result<Attached, AttachError> {
-    let container = Container::find(target).await?;
-    attach_found(client, target, &container, addresses, options).await
+    let found = Container::find(target).await;
+    let only_labels = AttachOptions {
+        labels: options.labels.clone(),
+        timeout: options.timeout,
+        ..AttachOptions::default()
+    };
+    if addresses.is_empty() && !options.labels.is_empty() && *options == only_labels {
+        let attachments = by_cni::of(client, target, &found).await;
+        if !attachments.is_empty() {
+            return by_cni::label(client, target, attachments, &options.labels).await;
+        }
+    }
+    attach_found(client, target, &found?, addresses, options).await
 }
 
 /// Ensures that each requested subnet has a range, like Docker's `--subnet`: a subnet outside all ranges becomes a new

@@ -27,6 +27,11 @@ impl Selected {
             .flat_map(|view| &view.addresses)
             .map(|(addr, _)| *addr)
             .collect();
+        Self::of(client, addresses).await
+    }
+
+    /// The same for the container with these addresses.
+    pub(super) async fn of(client: &Client, addresses: Vec<IpAddr>) -> Self {
         if addresses.is_empty() {
             return Self::default();
         }

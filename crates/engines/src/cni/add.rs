@@ -1,71 +1,91 @@
 //! `ADD` creates a container's interface; `CHECK` verifies that it is unchanged.
 
-use std::fs;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
-use std::process::Command;
 
+use tokio::time::timeout;
+use weft_api::cni::{NOT_OBEYED_LABEL, PORT_MAPPINGS_LABEL, PortMapping};
+use weft_api::policy::MAX_LABEL;
+use weft_api::types::Network;
 use weft_api::{Cidr, Client};
-use weft_linux::attach::{has_ipv6, inspect};
-use weft_linux::forward::{ipv4, ipv6};
+use weft_linux::attach::inspect;
+use weft_linux::attach::tuning::{RouteOptions, tune};
 use weft_linux::netns::NetNs;
+use weft_wire::NetworkKey;
 
 use super::answer::Answer;
-use super::config::{Call, Config, Route};
+use super::call::Call;
+use super::config::{Config, Route};
 use super::failure::Failure;
-use super::{ADDRESS_TIMEOUT, note};
-use crate::attach::expose::{Masquerade, expose};
-use crate::attach::obtain::{Obtained, usable_subnets};
-use crate::attach::{Attachment, InterfaceRequest, Names, addresses_of, make_ranges};
+use super::identity::Identity;
+use super::{ADDRESS_TIMEOUT, addresses, del, engine, host, note};
+use crate::attach::obtain::Obtained;
+use crate::attach::{AttachError, Attachment, InterfaceRequest, Names, addresses_of};
+
+/// The least MTU of IPv4 and of IPv6. Below it the kernel takes a link's addresses away.
+const MIN_MTU: [u32; 2] = [68, 1280];
 
 /// Puts a container on the network. If that fails, all is as it was before.
-pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result<Answer, Failure> {
+pub(super) async fn add(
+    client: &Client,
+    mut config: Config,
+    call: &Call,
+) -> Result<Answer, Failure> {
     let (ns, path) = namespace(call)?;
-    let held = Obtained::begin(client, &call.id);
-    let (default, held) = tokio::try_join!(client.network(), held)?;
-    let addresses = config.addresses(call, &default)?;
+    let asking = async { tokio::try_join!(client.network(), Obtained::begin(client, &call.id)) };
+    let (asked, described) = tokio::join!(asking, engine::describe(&call.container));
+    let (default, held) = asked?;
+    if !held.held_any() {
+        ensure_name_is_free(&ns, call).await?;
+    }
+    let described = described
+        .inspect_err(|error| note(&format!("the container's labels are unknown: {error:#}")));
+    let identity = Identity::new(&config, call, described.ok());
+    set_aside_impossible(&mut config, &default);
+    let mac = config.mac.as_deref().or(call.arg("MAC")).map(str::parse);
     let wanted = InterfaceRequest {
         container: &call.id,
         ns: &ns,
-        network: config.key()?,
+        network: config.network.clone(),
         ifname: call.ifname.clone(),
-        mac: config.mac(call)?,
+        mac: mac.transpose().map_err(Failure::config)?,
         multicast_route: false,
         dns: true,
-        names: Names::Given(config.names(call, default.domain.as_deref())),
-        timeout: Some(ADDRESS_TIMEOUT),
-        engine_labels: config.labels(call),
+        names: Names::Given(identity.names(default.domain.as_deref())),
+        timeout: None,
+        engine_labels: Some(for_router(identity.labels, &config)?),
         operator_labels: None,
         bandwidth: None,
-        hairpin: config.services,
-    };
-    make_ranges(client, &addresses).await?;
-    let gateways = if default.gateways.len() == usable_subnets(&default, has_ipv6()).len() {
-        default.gateways.clone()
-    } else {
-        Vec::new()
+        hairpin: config.services || config.hairpin || !config.ports.is_empty(),
     };
     let mut attachment = Attachment::begin(client, wanted, held, default).await?;
     let making = async {
-        attachment.obtain(&addresses).await?;
-        let routes = wanted_routes(config, attachment.addresses());
-        let hosts = if routes.iter().any(|route| route.gw.is_none()) {
-            gateways_of(client, config, gateways).await?
-        } else {
-            Vec::new()
-        };
-        let routes = with_gateways(routes, &hosts);
-        if config.services {
-            enable_bridge_netfilter(attachment.addresses());
-        }
-        let wanted = routes
+        let routes = timeout(
+            ADDRESS_TIMEOUT,
+            obtain(client, &config, call, &mut attachment),
+        )
+        .await;
+        let routes = routes.map_err(|_| AttachError::NoAddressYet(ADDRESS_TIMEOUT))??;
+        let (plain, tuned): (Vec<_>, Vec<_>) = routes
             .iter()
-            .map(|(dst, via)| ((dst.addr(), dst.prefix()), *via));
-        let interface = attachment.make(wanted.collect()).await?;
-        let gateways = routes.iter().map(|(_, via)| *via);
-        let own = gateways.filter(|via| hosts.iter().any(|host| host.addr() == *via));
-        for via in own.filter(|via| has_family(attachment.addresses(), *via)) {
-            enable_forwarding(via);
+            .filter_map(|route| {
+                Some((
+                    (route.dst.addr(), route.dst.prefix()),
+                    route.gw?,
+                    route.options,
+                ))
+            })
+            .partition(|(.., options)| *options == RouteOptions::default());
+        let interface = attachment
+            .make(plain.into_iter().map(|(dst, gw, _)| (dst, gw)).collect())
+            .await?;
+        tune(&ns, &call.ifname, config.mtu, tuned)
+            .await
+            .map_err(Failure::attaching)?;
+        if !config.ports.is_empty() {
+            // The ports have become part of its rules.
+            host::become_gateway(client, &config, attachment.addresses()).await?;
         }
         Ok::<_, Failure>((interface, routes))
     };
@@ -75,16 +95,26 @@ pub(super) async fn add(client: &Client, config: &Config, call: &Call) -> Result
     }
     let (interface, routes) = made?;
     attachment.notes.iter().for_each(|text| note(text));
-    let resolver = attachment.network.dns.map(IpAddr::V4);
+    let mut dns = config.dns;
+    if let (true, Some(resolver), Some(domain)) = (
+        dns.nameservers.is_empty(),
+        attachment.network.dns,
+        &attachment.network.domain,
+    ) {
+        dns.nameservers.push(resolver.into());
+        if dns.search.is_empty() {
+            dns.search.push(domain.clone());
+        }
+    }
     Ok(Answer {
         ifname: call.ifname.clone(),
         netns: path.display().to_string(),
         mac: interface.mac,
-        mtu: attachment.network.mtu,
+        mtu: config.mtu.unwrap_or(attachment.network.mtu.into()),
         port: interface.host_ifname,
         addresses: attachment.addresses().to_vec(),
         routes,
-        dns: resolver.zip(attachment.network.domain),
+        dns,
     })
 }
 
@@ -99,100 +129,162 @@ fn namespace(call: &Call) -> Result<(NetNs, &Path), Failure> {
     Ok((ns?, path))
 }
 
-/// The host's addresses, as which it is a gateway from here on if it is none yet.
-async fn gateways_of(
-    client: &Client,
-    config: &Config,
-    there: Vec<Cidr>,
-) -> Result<Vec<Cidr>, Failure> {
-    let masquerade = match (config.ip_masq, config.is_default_gateway) {
-        (true, true) if !there.is_empty() => return Ok(there),
-        (true, true) => Masquerade::Containers,
-        (true, false) => Masquerade::Everybody,
-        (false, _) => Masquerade::Nobody,
+/// Refuses to take over an interface that is there. One that is left of this very attachment is deleted.
+async fn ensure_name_is_free(ns: &NetNs, call: &Call) -> Result<(), Failure> {
+    let is_taken = async || {
+        let links = inspect(ns, &call.ifname)
+            .await
+            .map_err(Failure::attaching)?;
+        Ok::<_, Failure>(links.iter().any(|link| link.name == call.ifname))
     };
-    expose(client, &[], None, masquerade)
-        .await
-        .map_err(Failure::attaching)
+    if is_taken().await? {
+        del::remove_interface(&call.id)
+            .await
+            .map_err(Failure::attaching)?;
+        if is_taken().await? {
+            return Err(Failure::variable(
+                "CNI_IFNAME",
+                format!("{} exists in the container already", call.ifname),
+            ));
+        }
+    }
+    Ok(())
 }
 
-/// The routes that are wanted, as far as there is a way, each with its gateway.
-fn with_gateways(wanted: Vec<Route>, hosts: &[Cidr]) -> Vec<(Cidr, IpAddr)> {
-    let mut routes = Vec::new();
-    for Route { dst, gw } in wanted {
-        let mut hosts = hosts.iter().map(|cidr| cidr.addr());
-        match gw.or_else(|| hosts.find(|host| host.is_ipv4() == dst.addr().is_ipv4())) {
-            Some(gateway) => routes.push((dst, gateway)),
+/// Moves the settings that this network cannot have to those that are not obeyed.
+fn set_aside_impossible(config: &mut Config, network: &Network) {
+    let subnets = config.ranges.iter().flatten().map(|range| range.subnet);
+    let has_ipv6 = subnets
+        .chain(network.default_subnets())
+        .any(|subnet| subnet.addr().is_ipv6());
+    let (least, most) = (MIN_MTU[usize::from(has_ipv6)], u32::from(network.mtu));
+    if config
+        .mtu
+        .take_if(|mtu| !(least..=most).contains(mtu))
+        .is_some()
+    {
+        config
+            .not_obeyed
+            .push(format!("mtu (it can be from {least} to {most})"));
+    }
+    if config.network != NetworkKey::Default {
+        let routes = config.routes.len();
+        config.routes.retain(|route| route.gw.is_some());
+        if std::mem::take(&mut config.is_default_gateway) || config.routes.len() < routes {
+            config.not_obeyed.push(
+                "isDefaultGateway and routes without gw (the host is on the default network only)"
+                    .to_owned(),
+            );
+        }
+    }
+    if !config.is_default_gateway && !std::mem::take(&mut config.ports).is_empty() {
+        config
+            .not_obeyed
+            .push("portMappings (they need isDefaultGateway)".to_owned());
+    }
+}
+
+/// The container's labels with what else the router is to know, see [`weft_api::cni`].
+fn for_router(
+    mut labels: BTreeMap<String, String>,
+    config: &Config,
+) -> Result<BTreeMap<String, String>, Failure> {
+    let ports = config
+        .ports
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(",");
+    let count: usize = config
+        .ports
+        .iter()
+        .map(|mapping| usize::from(mapping.count))
+        .sum();
+    if count > PortMapping::MAX_PORTS || PORT_MAPPINGS_LABEL.len() + ports.len() > MAX_LABEL {
+        return Err(Failure::config(format!(
+            "too many ports are published: a container can have {}, in about 40 ranges",
+            PortMapping::MAX_PORTS
+        )));
+    }
+    for (label, value) in [
+        (PORT_MAPPINGS_LABEL, ports),
+        (NOT_OBEYED_LABEL, config.not_obeyed.join(", ")),
+    ] {
+        labels.remove(label);
+        if !value.is_empty() {
+            labels.insert(label.to_owned(), value);
+        }
+    }
+    Ok(labels)
+}
+
+/// Obtains the container's addresses, and prepares the host for them. Returns its routes, each with a gateway.
+async fn obtain(
+    client: &Client,
+    config: &Config,
+    call: &Call,
+    attachment: &mut Attachment<'_>,
+) -> Result<Vec<Route>, Failure> {
+    let specs = addresses::choose(client, config, call, &attachment.network).await?;
+    attachment.obtain(&specs).await?;
+    let addresses = attachment.addresses();
+    if config.services {
+        host::enable_bridge_netfilter(addresses);
+    }
+    let mut routes = wanted_routes(config, addresses);
+    if routes.iter().all(|route| route.gw.is_some()) {
+        return Ok(routes);
+    }
+    let known = |own: &Cidr| {
+        attachment
+            .network
+            .gateways
+            .iter()
+            .copied()
+            .find(|host| own.contains(host.addr()))
+    };
+    let known: Option<Vec<Cidr>> = addresses.iter().map(known).collect();
+    let hosts = match known.filter(|_| config.ip_masq && config.is_default_gateway) {
+        Some(hosts) => hosts,
+        None => host::become_gateway(client, config, addresses).await?,
+    };
+    for Route { dst, gw, .. } in routes.iter_mut().filter(|route| route.gw.is_none()) {
+        *gw = hosts
+            .iter()
+            .map(|host| host.addr())
+            .find(|host| host.is_ipv4() == dst.addr().is_ipv4());
+        match gw {
+            Some(gateway) => host::enable_forwarding(*gateway),
             None => note(&format!(
-                "there is no route to {dst}: the host has no address of that family on the network"
+                "there is no route to {dst}: the container has no address of that family"
             )),
         }
     }
-    routes
+    routes.retain(|route| route.gw.is_some());
+    Ok(routes)
 }
 
 /// The routes that the configuration names, and a default one for each family that the container has, if the host is to
 /// be its gateway.
 fn wanted_routes(config: &Config, addresses: &[Cidr]) -> Vec<Route> {
-    let mut wanted = config.routes().to_vec();
-    let everywhere = [
-        IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-        IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-    ];
-    for everywhere in everywhere.into_iter().filter(|_| config.is_default_gateway) {
-        let dst = Cidr::of(everywhere, 0);
-        if has_family(addresses, everywhere) && !wanted.iter().any(|route| route.dst == dst) {
-            wanted.push(Route { dst, gw: None });
+    let mut wanted = config.routes.clone();
+    for own in addresses.iter().filter(|_| config.is_default_gateway) {
+        let dst = match own.addr() {
+            IpAddr::V4(_) => Cidr::of(Ipv4Addr::UNSPECIFIED.into(), 0),
+            IpAddr::V6(_) => Cidr::of(Ipv6Addr::UNSPECIFIED.into(), 0),
+        };
+        if !wanted
+            .iter()
+            .any(|route| route.dst == dst && route.options.table.is_none())
+        {
+            wanted.push(Route {
+                dst,
+                gw: None,
+                options: RouteOptions::default(),
+            });
         }
     }
     wanted
-}
-
-/// Whether any of the addresses is of the same family as `other`.
-fn has_family(addresses: &[Cidr], other: IpAddr) -> bool {
-    addresses
-        .iter()
-        .any(|cidr| cidr.addr().is_ipv4() == other.is_ipv4())
-}
-
-/// Enables forwarding for the family of `gateway`, an address of the host, and for no other.
-fn enable_forwarding(gateway: IpAddr) {
-    let (family, enabled) = match gateway {
-        IpAddr::V4(_) => ("IPv4", ipv4::switch_on()),
-        IpAddr::V6(_) => ("IPv6", ipv6::switch_on()),
-    };
-    if let Err(error) = enabled {
-        note(&format!(
-            "the host does not forward {family} packets: {error}"
-        ));
-    }
-}
-
-/// Passes bridged frames of these addresses' families through the packet filter. Otherwise a container that calls a
-/// service would get the reply from an address it never contacted.
-fn enable_bridge_netfilter(addresses: &[Cidr]) {
-    let settings = Path::new("/proc/sys/net/bridge");
-    if !settings.exists() {
-        // Where it is part of the kernel there is nothing to load; what is missing is told below.
-        let _ = Command::new("modprobe").arg("br_netfilter").status();
-    }
-    if !settings.exists() {
-        return note("pods reach no service: there is no kernel module br_netfilter");
-    }
-    for cidr in addresses {
-        let switch = settings.join(match cidr.addr() {
-            IpAddr::V4(_) => "bridge-nf-call-iptables",
-            IpAddr::V6(_) => "bridge-nf-call-ip6tables",
-        });
-        if fs::read(&switch).is_ok_and(|is| is.starts_with(b"0")) {
-            if let Err(error) = fs::write(&switch, "1") {
-                note(&format!(
-                    "pods reach no service ({}): {error}",
-                    switch.display()
-                ));
-            }
-        }
-    }
 }
 
 /// Whether the interface is there, with the addresses that the container holds and no others.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use weft_api::Cidr;
 use weft_wire::MacAddr;
 
-use super::config::Config;
+use super::config::{Dns, Route};
 
 /// The interface that was made.
 #[derive(Debug, Clone)]
@@ -15,26 +15,22 @@ pub(super) struct Answer {
     pub(super) ifname: String,
     pub(super) netns: String,
     pub(super) mac: MacAddr,
-    pub(super) mtu: u16,
+    pub(super) mtu: u32,
     /// The host's end.
     pub(super) port: String,
     pub(super) addresses: Vec<Cidr>,
-    /// Subnets and their next hops.
-    pub(super) routes: Vec<(Cidr, IpAddr)>,
-    /// The resolver, and the domain of the names it knows.
-    pub(super) dns: Option<(IpAddr, String)>,
+    /// Each has a gateway.
+    pub(super) routes: Vec<Route>,
+    pub(super) dns: Dns,
 }
 
 impl Answer {
     /// The result in the version that was asked for, behind what plugins before this one made.
-    pub(super) fn json(&self, config: &Config) -> String {
-        let mut result = match &config.prev_result {
-            Some(Value::Object(before)) => Value::Object(before.clone()),
-            Some(_) | None => json!({}),
-        };
+    pub(super) fn json(&self, version: &str, before: Option<Value>) -> String {
+        let mut result = before.filter(Value::is_object).unwrap_or_else(|| json!({}));
         let mut inside =
             json!({ "name": self.ifname, "mac": self.mac.to_string(), "sandbox": self.netns });
-        if config.cni_version == "1.1.0" {
+        if version == "1.1.0" {
             inside["mtu"] = json!(self.mtu);
         }
         let at = list(&result, "interfaces").len() + 1;
@@ -48,22 +44,33 @@ impl Answer {
             if let Some(gateway) = self.gateway(cidr) {
                 ip["gateway"] = json!(gateway);
             }
-            if config.cni_version.starts_with("0.") {
-                let version = if cidr.addr().is_ipv4() { "4" } else { "6" };
-                ip["version"] = json!(version);
+            if version.starts_with("0.") {
+                ip["version"] = json!(if cidr.addr().is_ipv4() { "4" } else { "6" });
             }
             ip
         });
         append(&mut result, "ips", ips);
-        let routes = self
-            .routes
-            .iter()
-            .map(|(dst, gw)| json!({ "dst": dst.to_string(), "gw": gw }));
+        let routes = self.routes.iter().map(|Route { dst, gw, options }| {
+            let mut route = json!({ "dst": dst.to_string(), "gw": gw });
+            let options = [
+                ("priority", options.priority),
+                ("table", options.table),
+                ("mtu", options.mtu),
+                ("advmss", options.advmss),
+            ];
+            for (key, value) in options
+                .into_iter()
+                .filter(|(_, value)| value.is_some() && version == "1.1.0")
+            {
+                route[key] = json!(value);
+            }
+            route
+        });
         append(&mut result, "routes", routes);
-        if let Some((resolver, domain)) = &self.dns {
-            result["dns"] = json!({ "nameservers": [resolver], "search": [domain] });
+        if self.dns != Dns::default() {
+            result["dns"] = json!(self.dns);
         }
-        result["cniVersion"] = json!(config.cni_version);
+        result["cniVersion"] = json!(version);
         result.to_string()
     }
 
@@ -71,7 +78,7 @@ impl Answer {
     pub(super) fn gateway(&self, of: &Cidr) -> Option<IpAddr> {
         self.routes
             .iter()
-            .map(|(_, gateway)| *gateway)
+            .filter_map(|route| route.gw)
             .find(|gateway| gateway.is_ipv4() == of.addr().is_ipv4())
     }
 }

@@ -1,376 +1,418 @@
-//! Input from the container engine: the environment, and the network configuration on standard input.
+//! Input from the container engine on standard input: the network's configuration.
+//!
+//! Each key is taken out of the JSON as it is read. What is left over, being unknown or of another form, is not obeyed
+//! and is named as such.
 
 use std::collections::BTreeMap;
 use std::env;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use serde::Deserialize;
-use serde_json::Value;
-use weft_api::policy::{NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL};
-use weft_api::types::Network;
-use weft_api::{Cidr, ContainerId, routes};
-use weft_wire::{MacAddr, NetworkKey};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use weft_api::cni::PortMapping;
+use weft_api::policy::NAMESPACE_LABEL;
+use weft_api::service::Protocol;
+use weft_api::{Cidr, routes};
+use weft_linux::attach::tuning::RouteOptions;
+use weft_wire::NetworkKey;
 
 use super::failure::Failure;
-use crate::AddressSpec;
-use crate::attach::CNI_PREFIX;
 
 /// The supported versions of the specification.
 pub(super) const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 
 /// The network's configuration.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Clone)]
 pub(super) struct Config {
-    #[serde(default)]
     pub(super) cni_version: String,
     /// What the engine calls the network.
     pub(super) name: String,
     /// What weft calls it.
-    network: Option<String>,
+    pub(super) network: NetworkKey,
     /// The router's control socket.
-    #[serde(default = "default_socket")]
     pub(super) socket: PathBuf,
     /// Whether the host is the containers' default gateway.
-    #[serde(default)]
     pub(super) is_default_gateway: bool,
     /// Whether traffic leaving through the host is masqueraded.
-    #[serde(default)]
     pub(super) ip_masq: bool,
     /// Whether containers reach each other at addresses of services, which the host translates.
-    #[serde(default)]
     pub(super) services: bool,
-    #[serde(default)]
-    ipam: Ipam,
-    #[serde(default)]
-    pub(super) runtime_config: RuntimeConfig,
-    #[serde(default)]
-    args: Args,
+    /// Whether frames that a container sends may come back to it.
+    pub(super) hairpin: bool,
+    pub(super) mtu: Option<u32>,
+    pub(super) dns: Dns,
+    /// The labels of all containers, with their namespace.
+    pub(super) labels: BTreeMap<String, String>,
+    /// A container gets one address of each set; without any, of each default subnet.
+    pub(super) ranges: Vec<Vec<Range>>,
+    /// The routes beside the default one.
+    pub(super) routes: Vec<Route>,
+    /// The addresses that are named for this container.
+    pub(super) ips: Vec<String>,
+    pub(super) mac: Option<String>,
+    pub(super) aliases: Vec<String>,
+    pub(super) ports: Vec<PortMapping>,
     /// What plugins before this one made.
     pub(super) prev_result: Option<Value>,
-    /// The attachments that there are, for `GC`.
-    #[serde(default, rename = "cni.dev/valid-attachments")]
-    pub(super) attachments: Option<Vec<Attachment>>,
+    /// The keys that are left over.
+    pub(super) not_obeyed: Vec<String>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
-struct Ipam {
-    #[serde(default, rename = "type")]
-    kind: String,
-    /// Where addresses come from, if not the default subnet.
-    subnet: Option<Cidr>,
-    /// The same where a container has an address of each.
-    #[serde(default)]
-    subnets: Vec<Cidr>,
-    #[serde(default)]
-    routes: Vec<Route>,
+/// A subnet to take addresses from, or a part of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Range {
+    pub(super) subnet: Cidr,
+    pub(super) start: Option<IpAddr>,
+    pub(super) end: Option<IpAddr>,
 }
 
-/// A route that is wanted in the container.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+/// A route that is wanted in the container; without a gateway it goes through the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Route {
     pub(super) dst: Cidr,
     pub(super) gw: Option<IpAddr>,
+    pub(super) options: RouteOptions,
 }
 
-/// What is wanted for this container.
-#[derive(Debug, Clone, Default, Deserialize)]
-pub(super) struct RuntimeConfig {
-    #[serde(default)]
-    ips: Vec<String>,
-    mac: Option<String>,
-    /// Further names, by the engine's name of the network.
-    #[serde(default)]
-    aliases: BTreeMap<String, Vec<String>>,
+/// What the engine is to write into the container's `resolv.conf`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Dns {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) nameservers: Vec<IpAddr>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    domain: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) search: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    options: Vec<String>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
-struct Args {
-    #[serde(default)]
-    cni: RuntimeConfig,
+/// A label as the conventions of CNI write it.
+#[derive(Deserialize)]
+struct Label {
+    key: String,
+    value: String,
 }
 
-/// One container's interface.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(super) struct Attachment {
-    #[serde(rename = "containerID")]
-    container: String,
-    ifname: String,
-}
-
-fn default_socket() -> PathBuf {
-    env::var_os("WEFT_SOCKET")
-        .filter(|socket| !socket.is_empty())
-        .map_or_else(|| routes::DEFAULT_SOCKET.into(), PathBuf::from)
+/// A published port. containerd begins its keys with capitals; `range` is podman's.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Published {
+    #[serde(alias = "HostPort")]
+    host_port: u16,
+    #[serde(alias = "ContainerPort")]
+    container_port: u16,
+    #[serde(default, alias = "Protocol")]
+    protocol: String,
+    #[serde(default, rename = "hostIP", alias = "HostIP")]
+    host_ip: String,
+    range: Option<u16>,
 }
 
 impl Config {
-    pub(super) fn parse(text: &str) -> Result<Self, Failure> {
-        let config: Self = serde_json::from_str(text).map_err(Failure::config)?;
-        if !VERSIONS.contains(&config.cni_version.as_str()) {
-            return Err(Failure::version(&config.cni_version));
+    pub(super) fn parse(json: Value) -> Result<Self, Failure> {
+        let socket = socket(&json);
+        let Value::Object(all) = json else {
+            return Err(Failure::config(
+                "the network's configuration is no JSON object",
+            ));
+        };
+        let mut keys = Keys {
+            path: String::new(),
+            left: all,
+        };
+        let cni_version: String = keys.demand("cniVersion")?.unwrap_or_default();
+        if !VERSIONS.contains(&cni_version.as_str()) {
+            return Err(Failure::version(&cni_version));
         }
-        if !matches!(config.ipam.kind.as_str(), "" | "weft" | super::NAME) {
+        let network = keys
+            .demand::<String>("network")?
+            .map(|name| NetworkKey::typed(&name));
+        let mut labels: BTreeMap<String, String> = keys.take("labels").unwrap_or_default();
+        labels.extend(
+            keys.take("namespace")
+                .map(|name| (NAMESPACE_LABEL.to_owned(), name)),
+        );
+        let mut config = Self {
+            cni_version,
+            name: keys
+                .demand("name")?
+                .ok_or_else(|| Failure::config("the network has no `name`"))?,
+            network: network
+                .transpose()
+                .map_err(Failure::config)?
+                .unwrap_or(NetworkKey::Default),
+            socket,
+            is_default_gateway: keys.demand("isDefaultGateway")?.unwrap_or_default(),
+            ip_masq: keys.demand("ipMasq")?.unwrap_or_default(),
+            services: keys.demand("services")?.unwrap_or_default(),
+            hairpin: keys.take("hairpinMode").unwrap_or_default(),
+            mtu: keys.take("mtu").filter(|mtu| *mtu != 0),
+            dns: keys.take("dns").unwrap_or_default(),
+            labels,
+            ranges: Vec::new(),
+            routes: Vec::new(),
+            ips: Vec::new(),
+            mac: None,
+            aliases: Vec::new(),
+            ports: Vec::new(),
+            prev_result: keys.take("prevResult"),
+            not_obeyed: Vec::new(),
+        };
+        config.read_ipam(keys.object("ipam"))?;
+        config.read_container(keys.object("runtimeConfig"))?;
+        // The other arguments are meant for other plugins.
+        config.read_container(keys.object("args").object("cni"))?;
+        for known in ["type", "cniVersions", "capabilities", "socket"] {
+            keys.left.remove(known);
+        }
+        if config.is_default_gateway {
+            keys.left.remove("isGateway");
+        }
+        config.not_obeyed.extend(keys.left_over());
+        Ok(config)
+    }
+
+    fn read_ipam(&mut self, mut ipam: Keys) -> Result<(), Failure> {
+        let kind: String = ipam.demand("type")?.unwrap_or_default();
+        if !matches!(kind.as_str(), "" | "weft" | super::NAME) {
             return Err(Failure::config(
                 "weft gives out addresses itself: leave `ipam.type` out",
             ));
         }
-        Ok(config)
-    }
-
-    /// The network to put the container on.
-    pub(super) fn key(&self) -> Result<NetworkKey, Failure> {
-        let key = self.network.as_deref().map(NetworkKey::typed);
-        let key = key.transpose().map_err(Failure::config)?;
-        Ok(key.unwrap_or(NetworkKey::Default))
-    }
-
-    /// The id an attachment's addresses are filed under.
-    pub(super) fn id(&self, container: &str, ifname: &str) -> Result<ContainerId, Failure> {
-        let id = format!("{CNI_PREFIX}{}:{container}:{ifname}", self.name);
-        ContainerId::new(id).map_err(|error| Failure::variable("CNI_CONTAINERID", error))
-    }
-
-    /// The ids of all attachments there are; none if the engine does not say.
-    pub(super) fn valid(&self) -> Option<Vec<ContainerId>> {
-        let attachments = self.attachments.as_ref()?.iter();
-        let ids = attachments.filter_map(|a| self.id(&a.container, &a.ifname).ok());
-        Some(ids.collect())
-    }
-
-    /// The routes that are wanted beside the default one.
-    pub(super) fn routes(&self) -> &[Route] {
-        &self.ipam.routes
-    }
-
-    /// The addresses that are wanted: those named for this container, else any of the subnet.
-    pub(super) fn addresses(
-        &self,
-        call: &Call,
-        network: &Network,
-    ) -> Result<Vec<AddressSpec>, Failure> {
-        let named = self
-            .runtime_config
-            .ips
-            .iter()
-            .chain(&self.args.cni.ips)
-            .chain(call.args.get("IP"));
-        let mut specs = Vec::new();
-        for text in named
-            .flat_map(|ips| ips.split(','))
-            .filter(|ip| !ip.is_empty())
-        {
-            let cidr = match text.parse::<IpAddr>() {
-                Ok(addr) => self.with_prefix(addr, network),
-                Err(_) => text.parse().ok(),
+        self.ranges.extend(ipam.range()?.map(|range| vec![range]));
+        let subnets: Vec<Cidr> = ipam.demand("subnets")?.unwrap_or_default();
+        self.ranges.extend(subnets.into_iter().map(|subnet| {
+            vec![Range {
+                subnet,
+                start: None,
+                end: None,
+            }]
+        }));
+        for set in ipam.take::<Vec<Vec<_>>>("ranges").unwrap_or_default() {
+            let mut ranges = Vec::new();
+            for left in set {
+                let mut keys = Keys {
+                    path: "ipam.ranges.".to_owned(),
+                    left,
+                };
+                ranges.extend(keys.range()?);
+                self.not_obeyed.extend(keys.left_over());
+            }
+            self.ranges
+                .extend(Some(ranges).filter(|ranges| !ranges.is_empty()));
+        }
+        for left in ipam.demand::<Vec<_>>("routes")?.unwrap_or_default() {
+            let mut keys = Keys {
+                path: "ipam.routes.".to_owned(),
+                left,
             };
-            let cidr = cidr.ok_or_else(|| {
-                Failure::config(format!(
-                    "{text} is not a valid address: write it as ADDRESS/N"
-                ))
-            })?;
-            if !specs.contains(&AddressSpec::Exact(cidr)) {
-                specs.push(AddressSpec::Exact(cidr));
+            self.routes.push(Route {
+                dst: keys
+                    .demand("dst")?
+                    .ok_or_else(|| Failure::config("a route has no `dst`"))?,
+                gw: keys.demand("gw")?,
+                options: RouteOptions {
+                    priority: keys.take("priority"),
+                    table: keys.take("table"),
+                    mtu: keys.take("mtu"),
+                    advmss: keys.take("advmss"),
+                },
+            });
+            self.not_obeyed.extend(keys.left_over());
+        }
+        self.not_obeyed.extend(ipam.left_over());
+        Ok(())
+    }
+
+    /// Reads what is wanted for this container.
+    fn read_container(&mut self, mut keys: Keys) -> Result<(), Failure> {
+        self.ips
+            .extend(keys.demand::<Vec<_>>("ips")?.unwrap_or_default());
+        self.mac = self.mac.take().or(keys.demand("mac")?);
+        // The conventions have a list; podman and CRI-O send one for each network.
+        let by_network = keys.take::<BTreeMap<String, Vec<String>>>("aliases");
+        let aliases = by_network.and_then(|mut all| all.remove(&self.name));
+        self.aliases
+            .extend(aliases.or_else(|| keys.take("aliases")).unwrap_or_default());
+        for Label { key, value } in keys.take::<Vec<_>>("labels").unwrap_or_default() {
+            self.labels.entry(key).or_insert(value);
+        }
+        // Kubernetes lists the ports that are not published too.
+        let ports = keys
+            .take::<Vec<Published>>("portMappings")
+            .unwrap_or_default();
+        for port in ports.into_iter().filter(|port| port.host_port != 0) {
+            let host_addr = Some(&port.host_ip).filter(|addr| !addr.is_empty());
+            let host_addr = host_addr
+                .map(|addr| addr.parse())
+                .transpose()
+                .map_err(Failure::config)?;
+            for name in port.protocol.to_ascii_lowercase().split(',') {
+                let protocol = match name {
+                    "" | "tcp" => Protocol::Tcp,
+                    "udp" => Protocol::Udp,
+                    _ => {
+                        self.not_obeyed
+                            .push(format!("the published port {}/{name}", port.host_port));
+                        continue;
+                    }
+                };
+                self.ports.push(PortMapping {
+                    protocol,
+                    host_addr,
+                    host_port: port.host_port,
+                    container_port: port.container_port,
+                    count: port.range.unwrap_or(1).max(1),
+                });
             }
         }
-        if specs.is_empty() {
-            specs.extend(self.subnets().map(AddressSpec::Subnet));
+        self.not_obeyed.extend(keys.left_over());
+        Ok(())
+    }
+}
+
+/// The router's control socket, also of a configuration that is wrong otherwise.
+pub(super) fn socket(config: &Value) -> PathBuf {
+    let variable = || env::var_os("WEFT_SOCKET").filter(|socket| !socket.is_empty());
+    let named = config["socket"].as_str().map(Into::into).or_else(variable);
+    named.map_or_else(|| routes::DEFAULT_SOCKET.into(), PathBuf::from)
+}
+
+/// The keys of a JSON object that have not been read yet.
+struct Keys {
+    /// What messages put before them.
+    path: String,
+    left: Map<String, Value>,
+}
+
+impl Keys {
+    /// Takes a key out; one of another form is left over.
+    fn take<T: DeserializeOwned>(&mut self, key: &str) -> Option<T> {
+        self.demand(key).ok().flatten()
+    }
+
+    /// Takes a key out; one of another form is an error.
+    fn demand<T: DeserializeOwned>(&mut self, key: &str) -> Result<Option<T>, Failure> {
+        let read = self.left.get(key).map(Option::<T>::deserialize).transpose();
+        let read = read.map_err(|error| Failure::config(format!("{}{key}: {error}", self.path)))?;
+        self.left.remove(key);
+        Ok(read.flatten())
+    }
+
+    fn object(&mut self, key: &str) -> Self {
+        Self {
+            path: format!("{}{key}.", self.path),
+            left: self.take(key).unwrap_or_default(),
         }
-        Ok(specs)
     }
 
-    fn subnets(&self) -> impl Iterator<Item = Cidr> {
-        self.ipam.subnet.iter().chain(&self.ipam.subnets).copied()
-    }
-
-    /// An address with the prefix of the subnet that it is in.
-    fn with_prefix(&self, addr: IpAddr, network: &Network) -> Option<Cidr> {
-        let mut subnets = self.subnets().chain(network.default_subnets());
-        let subnet = subnets.find(|subnet| subnet.contains(addr))?;
-        Some(Cidr::of(addr, subnet.prefix()))
-    }
-
-    /// The MAC that is wanted.
-    pub(super) fn mac(&self, call: &Call) -> Result<Option<MacAddr>, Failure> {
-        let wanted = self
-            .runtime_config
-            .mac
-            .as_ref()
-            .or(self.args.cni.mac.as_ref());
-        let mac = wanted.or(call.args.get("MAC")).map(|mac| mac.parse());
-        mac.transpose().map_err(Failure::config)
-    }
-
-    /// The names that the container gets: of a pod `POD.NAMESPACE`, else what the engine calls it. One with a dot is
-    /// written whole, so that it is not taken for one of another domain.
-    pub(super) fn names(&self, call: &Call, domain: Option<&str>) -> Vec<String> {
-        let pod = call.args.get("K8S_POD_NAME");
-        let name = pod.map(|pod| match call.args.get("K8S_POD_NAMESPACE") {
-            Some(namespace) => format!("{pod}.{namespace}"),
-            None => pod.clone(),
-        });
-        let aliases = self.runtime_config.aliases.get(&self.name);
-        let mut names: Vec<String> = name
+    fn range(&mut self) -> Result<Option<Range>, Failure> {
+        let Some(subnet) = self.demand::<Cidr>("subnet")? else {
+            return Ok(None);
+        };
+        let (start, end) = (self.take("rangeStart"), self.take("rangeEnd"));
+        match [start, end]
             .into_iter()
-            .chain(aliases.into_iter().flatten().cloned())
-            .map(|name| match domain {
-                Some(domain) if name.contains('.') => format!("{name}.{domain}"),
-                Some(_) | None => name,
-            })
-            .collect();
-        names.sort_unstable();
-        names.dedup();
-        names
+            .flatten()
+            .find(|addr| !subnet.contains(*addr))
+        {
+            Some(addr) => Err(Failure::config(format!(
+                "the range's end {addr} is not in its subnet {subnet}"
+            ))),
+            None => Ok(Some(Range { subnet, start, end })),
+        }
     }
 
-    /// A pod's labels from the engine: its namespace, and the name and uid by which the router looks up the rest.
-    pub(super) fn labels(&self, call: &Call) -> Option<BTreeMap<String, String>> {
-        call.args.get("K8S_POD_NAMESPACE")?;
-        let labels = [
-            (NAMESPACE_LABEL, "K8S_POD_NAMESPACE"),
-            (POD_NAME_LABEL, "K8S_POD_NAME"),
-            (POD_UID_LABEL, "K8S_POD_UID"),
-        ];
-        let given = labels.into_iter().filter_map(|(label, arg)| {
-            let value = call.args.get(arg).filter(|value| !value.is_empty())?;
-            Some((label.to_owned(), value.clone()))
-        });
-        Some(given.collect())
+    /// Those that ask for something.
+    fn left_over(self) -> impl Iterator<Item = String> {
+        let asks = |(_, value): &(String, Value)| match value {
+            Value::Null | Value::Bool(false) => false,
+            Value::String(text) => !text.is_empty(),
+            Value::Array(list) => !list.is_empty(),
+            Value::Object(keys) => !keys.is_empty(),
+            Value::Bool(true) | Value::Number(_) => true,
+        };
+        self.left
+            .into_iter()
+            .filter(asks)
+            .map(move |(key, _)| format!("{}{key}", self.path))
     }
-}
-
-/// The container in question.
-#[derive(Debug, Clone)]
-pub(super) struct Call {
-    pub(super) id: ContainerId,
-    pub(super) ifname: String,
-    /// Where its network namespace is; none once it has ended.
-    pub(super) netns: Option<PathBuf>,
-    /// `CNI_ARGS`, by name.
-    pub(super) args: BTreeMap<String, String>,
-}
-
-impl Call {
-    pub(super) fn of_environment(config: &Config) -> Result<Self, Failure> {
-        let ifname = variable("CNI_IFNAME")?;
-        let netns = env::var_os("CNI_NETNS").filter(|path| !path.is_empty());
-        Ok(Self {
-            id: config.id(&variable("CNI_CONTAINERID")?, &ifname)?,
-            ifname,
-            netns: netns.map(PathBuf::from),
-            args: arguments(&env::var("CNI_ARGS").unwrap_or_default()),
-        })
-    }
-}
-
-pub(super) fn variable(name: &'static str) -> Result<String, Failure> {
-    env::var(name)
-        .ok()
-        .filter(|value| !value.is_empty())
-        .ok_or_else(|| Failure::variable(name, "is missing"))
-}
-
-/// `IgnoreUnknown=1;K8S_POD_NAME=web`
-fn arguments(text: &str) -> BTreeMap<String, String> {
-    text.split(';')
-        .filter_map(|pair| pair.split_once('='))
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use serde_json::json;
+
     use super::*;
 
-    fn config(more: &str) -> Result<Config, Failure> {
-        Config::parse(&format!(
-            r#"{{"cniVersion":"1.0.0","name":"weft","type":"weft-cni"{more}}}"#
-        ))
-    }
-
-    fn call(args: &str) -> Call {
-        Call {
-            id: ContainerId::expose(),
-            ifname: "eth0".to_owned(),
-            netns: None,
-            args: arguments(args),
-        }
-    }
-
-    #[test]
-    fn addresses_are_taken_from_wherever_an_engine_names_them() {
-        let network = crate::testing::default_network();
-        for (more, args, expected) in [
-            ("", "", &[][..]),
-            ("", "IP=10.32.0.9", &["ip:10.32.0.9/16"]),
-            (
-                r#","runtimeConfig":{"ips":["10.32.0.9/24"]}"#,
-                "",
-                &["ip:10.32.0.9/24"],
-            ),
-            (
-                r#","args":{"cni":{"ips":["10.32.0.9"]}}"#,
-                "",
-                &["ip:10.32.0.9/16"],
-            ),
-            (
-                r#","ipam":{"subnet":"10.50.0.0/16"}"#,
-                "",
-                &["net:10.50.0.0/16"],
-            ),
-            (
-                r#","ipam":{"subnet":"10.50.0.0/16"}"#,
-                "IP=10.50.0.7",
-                &["ip:10.50.0.7/16"],
-            ),
-            (
-                r#","ipam":{"subnets":["10.50.0.0/16","fd57:1::/64"]}"#,
-                "",
-                &["net:10.50.0.0/16", "net:fd57:1::/64"],
-            ),
-            // Both say the same.
-            (
-                r#","runtimeConfig":{"ips":["10.32.0.9"]}"#,
-                "IP=10.32.0.9",
-                &["ip:10.32.0.9/16"],
-            ),
-        ] {
-            let specs = config(more)
-                .unwrap()
-                .addresses(&call(args), &network)
-                .unwrap();
-            let specs: Vec<String> = specs.iter().map(ToString::to_string).collect();
-            assert_eq!(specs, expected, "{more} {args}");
-        }
-        let foreign = config("")
+    /// A configuration with these further keys.
+    pub(in crate::cni) fn config(mut more: Value) -> Result<Config, Failure> {
+        let all = json!({ "cniVersion": "1.0.0", "name": "weft", "type": "weft-cni" });
+        more.as_object_mut()
             .unwrap()
-            .addresses(&call("IP=192.0.2.1"), &network);
-        assert!(foreign.is_err());
-    }
-
-    #[test]
-    fn a_pod_is_called_by_its_namespace_too_and_a_container_by_its_aliases() {
-        let names = |more: &str, args: &str| {
-            config(more)
-                .unwrap()
-                .names(&call(args), Some("weft.local."))
-        };
-        let pod = "K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web-0";
-        assert_eq!(names("", pod), ["web-0.shop.weft.local."]);
-        let aliases = r#","runtimeConfig":{"aliases":{"weft":["db","c1"],"other":["x"]}}"#;
-        assert_eq!(names(aliases, "K8S_POD_NAME=c1"), ["c1", "db"]);
-        assert_eq!(names("", ""), [""; 0]);
+            .extend(all.as_object().unwrap().clone());
+        Config::parse(more)
     }
 
     #[test]
     fn what_cannot_be_done_is_refused() {
-        assert!(Config::parse("{}").is_err());
-        assert!(config(r#","ipam":{"type":"host-local"}"#).is_err());
-        let bridges = config(r#","isGateway":true,"isDefaultGateway":true,"hairpinMode":true"#);
-        assert!(bridges.unwrap().is_default_gateway);
-        let old = r#"{"cniVersion":"0.1.0","name":"weft"}"#;
-        assert!(Config::parse(old).is_err());
-        assert!(config(r#","network":"a b"}"#).is_err());
+        assert!(Config::parse(json!({})).is_err());
+        assert!(Config::parse(json!({ "cniVersion": "0.1.0", "name": "weft" })).is_err());
+        for wrong in [
+            json!({ "ipam": { "type": "host-local" } }),
+            json!({ "network": "a b" }),
+            json!({ "ipam": { "subnet": "10.50.0.0/24", "rangeEnd": "10.51.0.9" } }),
+        ] {
+            assert!(config(wrong.clone()).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn keys_that_are_unknown_or_of_another_form_are_named() {
+        let read = config(json!({
+            "netwrok": "blue", "mtu": "1300", "promiscMode": false, "isGateway": true, "isDefaultGateway": true,
+            "hairpinMode": true, "args": { "other": 1 }, "runtimeConfig": { "bandwidth": { "egressRate": 1 } },
+            "ipam": {
+                "ranges": [[{ "subnet": "10.50.0.0/24", "gateway": "10.50.0.1" }]],
+                "routes": [{ "dst": "10.9.0.0/16", "scope": 253, "table": 7 }],
+                "rangeStart": "10.50.0.9",
+            },
+        }));
+        let read = read.unwrap();
+        let named = [
+            "ipam.ranges.gateway",
+            "ipam.routes.scope",
+            "ipam.rangeStart",
+            "runtimeConfig.bandwidth",
+            "mtu",
+            "netwrok",
+        ];
+        assert_eq!(read.not_obeyed, named);
+        assert!(read.hairpin && read.routes[0].options.table == Some(7));
+    }
+
+    #[test]
+    fn aliases_and_ports_are_read_as_each_engine_writes_them() {
+        for (aliases, port) in [
+            (
+                json!(["db"]),
+                json!({ "hostPort": 8053, "containerPort": 53, "protocol": "udp" }),
+            ),
+            (
+                json!({ "weft": ["db"], "other": ["x"] }),
+                json!({ "HostPort": 8053, "ContainerPort": 53, "Protocol": "UDP", "HostIP": "" }),
+            ),
+        ] {
+            let read =
+                config(json!({ "runtimeConfig": { "aliases": aliases, "portMappings": [port] } }))
+                    .unwrap();
+            assert_eq!(read.aliases, ["db"]);
+            assert_eq!(read.ports[0].to_string(), "udp//8053/53/1");
+            assert!(read.not_obeyed.is_empty());
+        }
     }
 }

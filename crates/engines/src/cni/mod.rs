@@ -4,17 +4,23 @@
 //!   CNI_COMMAND=ADD … weft-cni < network.conf        the specification, 0.3.0 to 1.1.0
 //! ```
 //!
-//! `config` parses the input and `answer` builds the output; `add` creates an interface, `del` removes it and cleans
-//! up; `netavark` does the same for podman's protocol, and `portmap` adapts that plugin. The program is `weft` itself, named [`NAME`].
+//! `call` and `config` parse the input, and `answer` builds the output. `add` creates an interface with what `identity`,
+//! `addresses` and `host` provide, and `del` removes it. `netavark` does the same for podman's protocol, and `portmap`
+//! adapts that plugin. The program is `weft` itself, named [`NAME`].
 //!
-//! Invariants: a failed `ADD` leaves nothing behind; `DEL` always succeeds, and updates that did not reach the router
-//! are sent with the next call.
+//! Invariants: a failed `ADD` leaves nothing behind; `DEL` always succeeds; neither touches another interface or route
+//! of the container.
 
 mod add;
+mod addresses;
 mod answer;
+mod call;
 mod config;
 mod del;
+mod engine;
 mod failure;
+mod host;
+mod identity;
 pub mod netavark;
 pub mod portmap;
 pub mod setup;
@@ -23,11 +29,12 @@ use std::io::{Read, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use weft_api::Client;
 use weft_linux::executor::block_on;
 
-use config::{Call, Config, VERSIONS, variable};
+use call::{Call, variable};
+use config::{Config, VERSIONS};
 use failure::Failure;
 
 /// What the program is called as a plugin.
@@ -57,7 +64,7 @@ pub fn run() -> ExitCode {
 
 /// The version an answer is to have: that of the question, if it can be read at all.
 fn version_of(text: &str) -> String {
-    let question = serde_json::from_str::<serde_json::Value>(text).ok();
+    let question = serde_json::from_str::<Value>(text).ok();
     question
         .and_then(|q| Some(q.get("cniVersion")?.as_str()?.to_owned()))
         .unwrap_or_else(|| "1.0.0".to_owned())
@@ -69,28 +76,23 @@ async fn answer_to(text: &str) -> Result<String, Failure> {
         let version = version_of(text);
         return Ok(json!({ "cniVersion": version, "supportedVersions": VERSIONS }).to_string());
     }
-    let config = Config::parse(text)?;
-    let client = Client::new(&config.socket);
-    let in_words = |failure: Failure| {
-        if config.services {
-            failure.on_node()
-        } else {
-            failure
-        }
-    };
+    let json: Value = serde_json::from_str(text).map_err(Failure::config)?;
+    let client = Client::new(config::socket(&json));
+    let network = json["name"].as_str().unwrap_or_default().to_owned();
+    let is_node = json["services"] == true;
+    let in_words = |failure: Failure| if is_node { failure.on_node() } else { failure };
     match command.as_str() {
         "ADD" => {
-            let (call, client) = (Call::of_environment(&config)?, client.patient());
-            del::free_leftovers(&client).await;
-            return Ok(add::add(&client, &config, &call)
-                .await
-                .map_err(in_words)?
-                .json(&config));
+            let mut config = Config::parse(json)?;
+            let (version, before) = (config.cni_version.clone(), config.prev_result.take());
+            let made = add::add(&client.patient(), config, &Call::of_environment(&network)?).await;
+            return Ok(made.map_err(in_words)?.json(&version, before));
         }
-        "DEL" => del::del(&client, &Call::of_environment(&config)?).await,
-        "CHECK" => add::check(&client, &Call::of_environment(&config)?).await?,
-        "GC" => del::collect(&client, &config).await?,
+        "DEL" => del::del(&client, &Call::of_environment(&network)?.id).await,
+        "CHECK" => add::check(&client, &Call::of_environment(&network)?).await?,
+        "GC" => del::collect(&client, &network, &json).await?,
         "STATUS" => {
+            Config::parse(json)?;
             let ready = client.patient().ready().await;
             ready.map_err(|error| in_words(Failure::from(error).not_ready()))?;
         }

@@ -9,10 +9,9 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
-use std::net::IpAddr;
 use std::process::ExitCode;
 
-use anyhow::{anyhow, bail};
+use anyhow::{bail, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -20,9 +19,9 @@ use weft_api::{Cidr, Client};
 use weft_linux::executor::block_on;
 use weft_wire::NetworkKey;
 
-use super::config::{Call, Config};
+use super::call::{Call, attachment_id};
+use super::config::{Config, socket};
 use super::{add, del};
-use crate::docker::driver::NetworkOptions;
 
 /// Maximum request size in bytes.
 const MAX_QUESTION: u64 = 1 << 20;
@@ -33,22 +32,8 @@ struct Question {
     container_id: String,
     container_name: String,
     port_mappings: Option<Vec<Value>>,
-    network: Network,
+    network: Value,
     network_options: Options,
-}
-
-#[derive(Debug, Deserialize)]
-struct Network {
-    name: String,
-    #[serde(default)]
-    internal: bool,
-    options: Option<BTreeMap<String, String>>,
-    subnets: Option<Vec<Subnet>>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Subnet {
-    subnet: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -99,61 +84,27 @@ fn create(text: &str) -> anyhow::Result<Value> {
         fields.insert("dns_enabled".to_owned(), Value::Bool(false));
     }
     fields.insert("ipam_options".to_owned(), json!({ "driver": "none" }));
-    refuse_unknown(&network)?;
+    let mut not_obeyed = config_of(&network, json!({}))?.not_obeyed;
+    // Options that are not weft's have always been accepted; `weft status` names them.
+    not_obeyed.retain(|what| !what.starts_with("-o ") || what.starts_with("-o weft."));
+    ensure!(
+        not_obeyed.is_empty(),
+        "weft: its networks have no {}: leave that out; its own options are weft.network, weft.namespace and weft.label.KEY",
+        not_obeyed.join(", ")
+    );
     Ok(network)
-}
-
-/// Rejects options for podman's own networks, which would otherwise appear to have been applied.
-fn refuse_unknown(network: &Value) -> anyhow::Result<()> {
-    let options = network["options"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
-    let options = NetworkOptions::read(options)?;
-    if let Some(name) = &options.name {
-        NetworkKey::typed(name).map_err(|error| anyhow!("weft: -o weft.network: {error}"))?;
-    }
-    let given = |list: &str, key: &str| {
-        network[list]
-            .as_array()
-            .is_some_and(|list| list.iter().any(|one| !one[key].is_null()))
-    };
-    let unknown = [
-        ("--gateway", given("subnets", "gateway")),
-        ("--ip-range", given("subnets", "lease_range")),
-        ("--route", given("routes", "destination")),
-        (
-            "-o mtu",
-            options.mtu.is_some() || !network["options"]["mtu"].is_null(),
-        ),
-        ("-o weft.multicast=false", !options.multicast),
-    ];
-    match unknown.iter().find(|(_, is_given)| *is_given) {
-        Some((flag, _)) => bail!("weft: its networks have no {flag} with podman: leave it out"),
-        None => Ok(()),
-    }
 }
 
 fn setup(text: &str, netns: &str) -> anyhow::Result<Value> {
     let question: Question = serde_json::from_str(text)?;
-    if question.port_mappings.iter().flatten().next().is_some() {
-        bail!(
-            "weft publishes no ports for podman: leave --publish out, and reach the container by its name on the network, or add a network of podman's own for the ports"
-        );
-    }
-    let (config, call) = question.in_words_of_cni(netns)?;
+    let (config, call) = (question.config()?, question.call(netns)?);
     let client = Client::new(&config.socket).patient();
-    let made = block_on(async {
-        del::free_leftovers(&client).await;
-        add::add(&client, &config, &call).await
-    })??;
+    let made = block_on(add::add(&client, config, &call))??;
     let address = |cidr: &Cidr| json!({ "ipnet": cidr.to_string(), "gateway": made.gateway(cidr) });
     let addresses: Vec<Value> = made.addresses.iter().map(address).collect();
-    let (resolvers, domains): (Vec<IpAddr>, Vec<String>) = made.dns.iter().cloned().unzip();
     Ok(json!({
-        "dns_server_ips": resolvers,
-        "dns_search_domains": domains,
+        "dns_server_ips": made.dns.nameservers,
+        "dns_search_domains": made.dns.search,
         "interfaces": {
             (call.ifname): { "mac_address": made.mac.to_string(), "subnets": addresses },
         },
@@ -161,58 +112,94 @@ fn setup(text: &str, netns: &str) -> anyhow::Result<Value> {
 }
 
 fn teardown(text: &str, netns: &str) -> anyhow::Result<Value> {
-    let question: Question = serde_json::from_str(text)?;
-    let (config, call) = question.in_words_of_cni(netns)?;
-    let client = Client::new(&config.socket);
-    block_on(del::del(&client, &call))?;
+    let call = serde_json::from_str::<Question>(text)?.call(netns)?;
+    block_on(del::del(&Client::new(socket(&Value::Null)), &call.id))?;
     Ok(Value::Null)
 }
 
 impl Question {
-    /// Converts the request to its CNI equivalent.
-    fn in_words_of_cni(self, netns: &str) -> anyhow::Result<(Config, Call)> {
-        let config = Config::parse(&self.config())?;
-        let ifname = self.network_options.interface_name;
-        let call = Call {
-            id: config.id(&self.container_id, &ifname)?,
-            ifname,
+    fn call(&self, netns: &str) -> anyhow::Result<Call> {
+        let (network, ifname) = (
+            self.network["name"].as_str(),
+            &self.network_options.interface_name,
+        );
+        Ok(Call {
+            id: attachment_id(network.unwrap_or_default(), &self.container_id, ifname)?,
+            container: self.container_id.clone(),
+            ifname: ifname.clone(),
             netns: Some(netns.into()),
-            args: BTreeMap::from([("K8S_POD_NAME".to_owned(), self.container_name)]),
-        };
-        Ok((config, call))
+            args: BTreeMap::from([("K8S_POD_NAME".to_owned(), self.container_name.clone())]),
+        })
     }
 
-    fn config(&self) -> String {
-        let Network {
-            name,
-            internal,
-            options,
-            subnets,
-        } = &self.network;
-        let network = options
-            .as_ref()
-            .and_then(|options| options.get("weft.network"));
-        let subnets: Vec<_> = subnets
-            .iter()
-            .flatten()
-            .map(|subnet| &subnet.subnet)
-            .collect();
-        let aliases = self.network_options.aliases.clone().unwrap_or_default();
-        json!({
-            "cniVersion": "1.0.0",
-            "name": name,
-            "network": network,
-            "isDefaultGateway": !internal,
-            "ipMasq": true,
-            "ipam": { "subnets": subnets },
-            "runtimeConfig": {
-                "ips": self.network_options.static_ips.clone().unwrap_or_default(),
-                "mac": self.network_options.static_mac,
-                "aliases": { name: aliases },
-            },
-        })
-        .to_string()
+    fn config(&self) -> anyhow::Result<Config> {
+        let port = |port: &Value| {
+            json!({
+                "hostPort": port["host_port"], "containerPort": port["container_port"], "range": port["range"],
+                "protocol": port["protocol"], "hostIP": port["host_ip"].as_str().unwrap_or_default(),
+            })
+        };
+        let ports: Vec<Value> = self.port_mappings.iter().flatten().map(port).collect();
+        let Options {
+            aliases,
+            static_ips,
+            static_mac,
+            ..
+        } = &self.network_options;
+        let container = json!({ "ips": static_ips, "mac": static_mac, "aliases": aliases, "portMappings": ports });
+        let mut config = config_of(&self.network, container)?;
+        // All networks of a container are told its ports; one that leads out of the host publishes them.
+        if !config.is_default_gateway {
+            config.ports.clear();
+        }
+        Ok(config)
     }
+}
+
+/// The CNI equivalent of a network as podman describes it, for a container with this `runtimeConfig`.
+fn config_of(network: &Value, container: Value) -> anyhow::Result<Config> {
+    let list = |key: &str| network[key].as_array().into_iter().flatten();
+    let range = |subnet: &Value| {
+        let lease = &subnet["lease_range"];
+        json!([{ "subnet": subnet["subnet"], "rangeStart": lease["start_ip"], "rangeEnd": lease["end_ip"] }])
+    };
+    let route = |route: &Value| json!({ "dst": route["destination"], "gw": route["gateway"], "priority": route["metric"] });
+    let mut config = json!({
+        "cniVersion": "1.0.0",
+        "name": network["name"].as_str().unwrap_or_default(),
+        "isDefaultGateway": network["internal"] != true,
+        "ipMasq": true,
+        "dns": { "nameservers": Vec::from_iter(list("network_dns_servers")) },
+        "ipam": { "ranges": Vec::from_iter(list("subnets").map(range)), "routes": Vec::from_iter(list("routes").map(route)) },
+        "runtimeConfig": container,
+    });
+    let mut not_obeyed = Vec::new();
+    for (name, value) in network["options"].as_object().into_iter().flatten() {
+        let text = value.as_str().unwrap_or_default();
+        match (name.as_str(), name.strip_prefix("weft.label.")) {
+            (_, Some(label)) => config["labels"][label] = value.clone(),
+            ("weft.network", _) => config["network"] = value.clone(),
+            ("weft.namespace", _) => config["namespace"] = value.clone(),
+            ("weft.multicast", _) if text != "false" => {}
+            ("mtu", _) => {
+                config["mtu"] = text
+                    .parse::<u32>()
+                    .map_or_else(|_| value.clone(), Value::from)
+            }
+            ("no_default_route", _) if matches!(text, "1" | "true") => {
+                config["isDefaultGateway"] = false.into()
+            }
+            _ => not_obeyed.push(format!("-o {name}")),
+        }
+    }
+    if list("subnets").any(|subnet| !subnet["gateway"].is_null()) {
+        not_obeyed.push("--gateway".to_owned());
+    }
+    let mut config = Config::parse(config)?;
+    config.not_obeyed.extend(not_obeyed);
+    // The host is on no other.
+    config.is_default_gateway &= config.network == NetworkKey::Default;
+    Ok(config)
 }
 
 #[cfg(test)]
@@ -252,28 +239,39 @@ mod tests {
             "network_options": { "interface_name": "eth0" },
         });
         let question: Question = serde_json::from_value(asked).unwrap();
-        let (config, call) = question.in_words_of_cni("/run/netns/x").unwrap();
-        let specs = config.addresses(&call, &crate::testing::default_network());
-        let specs = specs.unwrap().into_iter().map(|spec| spec.to_string());
-        assert!(specs.eq(subnets.map(|subnet| format!("net:{subnet}"))));
+        let ranges = question.config().unwrap().ranges;
+        assert!(
+            ranges
+                .iter()
+                .map(|set| set[0].subnet.to_string())
+                .eq(subnets)
+        );
+    }
+
+    #[test]
+    fn options_become_keys_and_the_others_are_named() {
+        let options = json!({ "weft.namespace": "shop", "weft.label.tier": "db", "mtu": "1300", "isolate": "1", "weft.network": "blue" });
+        let config = config_of(&json!({ "name": "n", "options": options }), json!({})).unwrap();
+        assert_eq!(
+            json!(config.labels),
+            json!({ "weft.namespace": "shop", "tier": "db" })
+        );
+        assert_eq!((config.mtu, config.is_default_gateway), (Some(1300), false));
+        assert_eq!(config.not_obeyed, ["-o isolate"]);
     }
 
     #[test]
     fn what_a_network_would_not_have_is_refused() {
-        let subnet =
-            |key: &str| json!({ "subnets": [{ "subnet": "10.50.0.0/16", key: "10.50.0.9" }] });
         for (wrong, named) in [
             (
                 json!({ "options": { "weft.netwrok": "blue" } }),
                 "weft.netwrok",
             ),
             (json!({ "options": { "weft.network": "a b" } }), "a b"),
-            (json!({ "options": { "mtu": "9000" } }), "-o mtu"),
-            (subnet("gateway"), "--gateway"),
-            (subnet("lease_range"), "--ip-range"),
+            (json!({ "options": { "mtu": "big" } }), "mtu"),
             (
-                json!({ "routes": [{ "destination": "10.9.0.0/16" }] }),
-                "--route",
+                json!({ "subnets": [{ "subnet": "10.50.0.0/16", "gateway": "10.50.0.9" }] }),
+                "--gateway",
             ),
         ] {
             let message = create(&wrong.to_string()).unwrap_err().to_string();

@@ -19,10 +19,8 @@ use crate::replace;
 pub const BIN_DIR: &str = "/opt/cni/bin";
 /// Where they look for networks; of several the first by name is Kubernetes' own.
 pub const CONF_DIR: &str = "/etc/cni/net.d";
-/// What podman calls the network driver.
-pub const DRIVER: &str = "weft";
-/// Where it looks for drivers from release 5 on.
-pub const DRIVER_DIR: &str = "/usr/local/lib/netavark";
+/// Where Nomad looks for them.
+pub const NOMAD_CONF_DIR: &str = "/opt/cni/config";
 const CONF: &str = "10-weft.conflist";
 
 /// Installs the plugin and the network configuration; returns the paths written.
@@ -31,7 +29,7 @@ const CONF: &str = "10-weft.conflist";
 /// A directory or file cannot be made.
 pub fn install(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     let program = link(bin, NAME)?;
-    Ok([program, describe(conf, has_portmap(bin), Kind::Host)?])
+    Ok([program, describe(conf, false, Kind::Host)?])
 }
 
 /// The same for a Kubernetes node. The directories are the node's and we may be in a container, so the program is
@@ -91,9 +89,14 @@ fn is_users(network: &Path) -> bool {
             .into_iter()
             .any(|has_portmap| found == configuration(has_portmap, kind))
     };
-    ![Kind::Host, Kind::Node, Kind::NodeWithoutStatus]
-        .into_iter()
-        .any(is_it)
+    ![
+        Kind::Host,
+        Kind::HostWithPortmap,
+        Kind::Node,
+        Kind::NodeWithoutStatus,
+    ]
+    .into_iter()
+    .any(is_it)
 }
 
 /// What the user should know of a directory of networks after setup, or after undoing it.
@@ -114,7 +117,7 @@ pub fn notes(conf: &Path) -> Vec<String> {
     let mut networks: Vec<PathBuf> = files.map(|file| file.path()).filter(is_network).collect();
     networks.sort();
     match networks.as_slice() {
-        [first, second, ..] if *first == network => notes.push(format!(
+        [first, second, ..] if *first == network && conf != Path::new(NOMAD_CONF_DIR) => notes.push(format!(
             "containerd and CRI-O use the first network by name, which is weft's and no longer {}",
             second.display()
         )),
@@ -178,13 +181,18 @@ fn is_foreign(path: &Path) -> bool {
     !(path.ends_with(NAME) && read.is_ok() && magic == *b"\x7fELF")
 }
 
-/// Removes the plugin and the network configuration.
+/// Removes the network configuration, and the plugin unless Nomad and another engine share it.
 ///
 /// # Errors
 /// A file cannot be removed.
 pub fn remove(bin: &Path, conf: &Path) -> io::Result<()> {
-    unlink(bin, NAME)?;
-    files::remove_if_present(&bin.join(portmap::NAME))?;
+    let usual = [CONF_DIR, NOMAD_CONF_DIR].map(Path::new);
+    let is_other =
+        |dir: &&Path| *dir != conf && dir.join(CONF).exists() && !is_users(&dir.join(CONF));
+    if bin != Path::new(BIN_DIR) || !usual.iter().any(is_other) {
+        unlink(bin, NAME)?;
+        files::remove_if_present(&bin.join(portmap::NAME))?;
+    }
     let network = conf.join(CONF);
     if is_users(&network) {
         return Ok(());
@@ -196,6 +204,8 @@ pub fn remove(bin: &Path, conf: &Path) -> io::Result<()> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Host,
+    /// A host of release 0.2.0.
+    HostWithPortmap,
     Node,
     /// A node of release 0.2.0.
     NodeWithoutStatus,
@@ -208,8 +218,10 @@ fn configuration(has_portmap: bool, kind: Kind) -> Value {
         "ipMasq": true,
         "capabilities": { "ips": true, "mac": true, "aliases": true },
     });
-    if let (true, Some(weft)) = (kind != Kind::Host, weft.as_object_mut()) {
-        weft.insert("services".to_owned(), json!(true));
+    match kind {
+        Kind::Host => weft["capabilities"]["portMappings"] = json!(true),
+        Kind::HostWithPortmap => {}
+        Kind::Node | Kind::NodeWithoutStatus => weft["services"] = json!(true),
     }
     let portmap = json!({
         "type": if kind == Kind::Node { portmap::NAME } else { "portmap" },
@@ -218,7 +230,7 @@ fn configuration(has_portmap: bool, kind: Kind) -> Value {
     });
     let plugins: Vec<_> = [weft]
         .into_iter()
-        .chain(has_portmap.then_some(portmap))
+        .chain((has_portmap && kind != Kind::Host).then_some(portmap))
         .collect();
     let mut list = json!({ "cniVersion": "1.0.0", "name": "weft", "plugins": plugins });
     // Engines that know `STATUS` choose from these; the others do not know the key.
@@ -233,6 +245,7 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
+    use crate::podman::DRIVER;
 
     #[test]
     fn a_node_gets_a_copy_that_is_replaced_as_a_whole() {

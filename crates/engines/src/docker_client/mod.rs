@@ -349,6 +349,32 @@ impl Docker {
         Ok(made.id)
     }
 
+    /// Takes a container off a network, whether it runs or not.
+    async fn disconnect(&self, network: &str, container: &str) -> Result<(), DockerError> {
+        let leave = json!({ "Container": container, "Force": true });
+        let path = format!("/networks/{}/disconnect", escape(network));
+        Ok(self.post(&path).json(&leave).run().await?)
+    }
+
+    /// Takes all containers off this host's own networks of some drivers, and removes those. A swarm's networks stay.
+    pub async fn remove_networks(&self, driver: impl Fn(&str) -> bool) -> Result<(), DockerError> {
+        for network in self
+            .networks_with(|it| driver(&it.driver) && it.scope != "swarm")
+            .await?
+        {
+            for container in self
+                .list("network", &network.id)
+                .await?
+                .into_iter()
+                .filter_map(|it| it.id)
+            {
+                self.disconnect(&network.name, &container).await?;
+            }
+            self.remove_network(&network.id).await?;
+        }
+        Ok(())
+    }
+
     /// Moves stopped containers from a deleted network of this name to the new one, and returns their names. Docker
     /// refers to networks by id, so they would otherwise fail to start.
     pub async fn reconnect(&self, name: &str, id: &str) -> Result<Vec<String>, DockerError> {
@@ -364,15 +390,15 @@ impl Docker {
             else {
                 continue;
             };
-            let leave = json!({ "Container": container, "Force": true });
-            let path = format!("/networks/{}/disconnect", escape(name));
-            self.post(&path).json(&leave).run().await?;
+            self.disconnect(name, &container).await?;
             end.aliases.retain(|alias| !is_made_up(alias, &container));
             let settings = json!({
                 "Aliases": end.aliases,
                 "IPAMConfig": end.ipam_config,
                 "Links": end.links,
                 "DriverOpts": end.driver_opts,
+                "GwPriority": end.gateway_priority,
+                "MacAddress": end.mac,
             });
             let join = json!({ "Container": container, "EndpointConfig": settings });
             let path = format!("/networks/{}/connect", escape(id));

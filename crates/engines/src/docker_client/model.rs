@@ -102,6 +102,7 @@ objects! {
         ipam_config: Value = "IPAMConfig",
         links: Value = "Links",
         driver_opts: Value = "DriverOpts",
+        gateway_priority: Value = "GwPriority",
     }
 
     /// `GET /networks/ID`, or an item of `GET /networks`. `POST /networks/create` answers with the id alone.

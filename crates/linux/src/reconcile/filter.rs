@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tracing::info;
 use weft_desired::nft::Table;
 use weft_desired::tables::{expose, router_advertisements};
-use weft_desired::{Exposed, HostFilter, Subject, Versioned};
+use weft_desired::{Exposed, HostFilter, HostPort, Subject, Versioned};
 
 use super::driver::{Outcome, Pace, Reconcile, trouble};
 use super::flows::Rewritten;
@@ -28,6 +28,8 @@ pub(super) struct Filter {
     expose: TableWriter,
     routers: TableWriter,
     rewritten: Rewritten,
+    /// Whether the default bridge was last set to route loopback addresses.
+    routes_loopback: bool,
 }
 
 impl Reconcile for Filter {
@@ -60,10 +62,17 @@ impl Reconcile for Filter {
             self.rewritten.notify_one();
         }
         if exposing.is_err() && spec.exposed.is_none() {
-            self.before.exposed = before.exposed;
+            self.before.exposed.clone_from(&before.exposed);
         }
 
         let mut results = vec![enable_forwarding(spec.exposed.as_ref())];
+        if let Some(exposed) = spec.exposed.as_ref().or(before.exposed.as_ref()) {
+            // Only behind the table's guard.
+            let is_needed = exposing.is_ok()
+                && spec.exposed.is_some()
+                && exposed.ports.iter().any(HostPort::is_on_loopback);
+            results.push(self.route_loopback(&exposed.bridge, is_needed));
+        }
         for bridge in &spec.bridges {
             let is_exposed = spec.exposed.iter().any(|exposed| exposed.bridge == *bridge);
             results.push(forward::accept(bridge, is_exposed));
@@ -103,6 +112,7 @@ impl Filter {
     pub(super) fn new(rewritten: Rewritten) -> Self {
         Self {
             rewritten,
+            routes_loopback: false,
             changes: Changes::watch(),
             before: HostFilter::default(),
             expose: TableWriter::new(expose::TABLE),
@@ -129,6 +139,22 @@ impl Filter {
                 synced.map_err(|error| ForwardError::Exposed(format!("cannot masquerade: {error}")))
             }
         }
+    }
+
+    /// Lets the host reach its containers' published ports at 127.0.0.1. What somebody else has switched on stays.
+    fn route_loopback(
+        &mut self,
+        bridge: &str,
+        is_needed: bool,
+    ) -> Result<Forwarding, ForwardError> {
+        if std::mem::replace(&mut self.routes_loopback, is_needed) || is_needed {
+            ipv4::route_loopback(bridge, is_needed).map_err(|error| {
+                ForwardError::Exposed(format!(
+                    "published ports do not answer at 127.0.0.1: {error}"
+                ))
+            })?;
+        }
+        Ok(Forwarding::NotFiltered)
     }
 
     /// Prevents containers from becoming the host's IPv6 router.

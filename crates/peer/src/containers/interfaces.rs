@@ -141,6 +141,11 @@ impl Interfaces {
         self.all.iter()
     }
 
+    /// The kernel's last list of ports; none until it has sent one.
+    pub(super) fn ports(&self) -> Option<&Ports> {
+        self.ports.as_ref()
+    }
+
     /// The interfaces of one container.
     pub(crate) fn of(&self, container: &str) -> impl Iterator<Item = &Interface> {
         self.iter()

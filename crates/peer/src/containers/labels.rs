@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use weft_api::ContainerId;
-use weft_api::policy::{MAX_LABELS, NAMESPACE_LABEL, SetLabels, is_health_only, selectable};
+use weft_api::policy::{
+    LABELS_LOST, MAX_LABELS, NAMESPACE_LABEL, SetLabels, is_health_only, selectable,
+};
 use weft_api::project::project_of;
 use weft_api::service::HEALTH_LABEL;
 use weft_api::types::{ENDPOINT_PREFIX, is_engine_id};
 use weft_desired::policy::{Labels, PolicyId, namespace};
 
-use crate::state::{LABELS_LOST, Sections};
+use crate::state::Sections;
 
 /// How long before the interface its labels may arrive.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -150,7 +152,7 @@ impl KnownLabels {
         }
         if self.are_lost(container) {
             return Some(
-                "was missing from the state and its labels are unknown, so every policy isolates it and no selector matches it: give them with `weft attach --label KEY=VALUE`, or recreate it".to_owned(),
+                "has labels that are unknown, as it was missing from the state or its engine did not tell them, so every policy isolates it and no selector matches it: give them with `weft attach --label KEY=VALUE`, or recreate it".to_owned(),
             );
         }
         let labels = self.of(container)?;

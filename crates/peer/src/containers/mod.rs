@@ -7,6 +7,7 @@
 //!
 //! A container is rebuilt only when it changes, and keeps its `Arc` otherwise, so that rules can be built incrementally.
 
+mod cni;
 pub(crate) mod declared;
 mod interfaces;
 mod labels;
@@ -30,6 +31,7 @@ use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_router::networks::Networks;
 use weft_wire::PeerName;
 
+use self::cni::Attaching;
 use self::declared::{ADDRESSES_LABEL, Allocator, Declared};
 pub(crate) use self::interfaces::{Interface, Interfaces};
 use self::labels::KnownLabels;
@@ -50,6 +52,7 @@ pub(crate) struct Containers {
     pub(crate) restarts: Restarts,
     pub(crate) wanted: Wanted,
     pub(crate) declared: Declared,
+    attaching: Attaching,
     labels: KnownLabels,
     projects: Projects,
     /// The interfaces of local containers to networks that are not weft's, by the containers' ports.
@@ -63,8 +66,14 @@ pub(crate) struct Containers {
 
 impl Containers {
     /// Restores the containers of the last run. `ports` are those that exist, if that is known.
-    pub(crate) fn new(state: &Sections, ports: Option<&BTreeSet<String>>, now: Instant) -> Self {
+    pub(crate) fn new(
+        state: &Sections,
+        ports: Option<&BTreeSet<String>>,
+        mesh: &Mesh,
+        now: Instant,
+    ) -> Self {
         Self {
+            attaching: Attaching::new(state, mesh, now),
             interfaces: Interfaces::new(&state.bindings, ports),
             restarts: Restarts::new(state),
             wanted: Wanted::default(),
@@ -107,6 +116,7 @@ impl Containers {
             self.labels
                 .inherit(&former.container, new.container.as_str(), now);
         }
+        self.attaching.end(new.container.as_str());
         self.interfaces.add(new, version, networks, mesh, now)
     }
 
@@ -345,10 +355,10 @@ impl Containers {
     }
 
     /// Warnings about local containers that selectors cannot match as their labels were written, or that have a way round
-    /// their policies.
+    /// their policies, or that did not get all that their network's configuration says.
     pub(crate) fn warnings(&self, selectors: &Selectors) -> Vec<String> {
         if selectors.is_empty() {
-            return Vec::new();
+            return self.not_obeyed().collect();
         }
         let unmatched = self.interfaces.iter().filter_map(|interface| {
             let trouble = self.labels.trouble(&interface.container)?;
@@ -372,6 +382,7 @@ impl Containers {
         unmatched
             .take(MAX_WARNINGS)
             .chain(bypasses.take(MAX_WARNINGS))
+            .chain(self.not_obeyed())
             .collect()
     }
 }

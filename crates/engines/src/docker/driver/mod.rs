@@ -48,7 +48,6 @@ use crate::calls::hint;
 pub(crate) use adopt::adopt_endpoint;
 pub use docker_network::{DOCKER_NETWORK, remove_docker_network};
 pub(crate) use link::host_end;
-pub(crate) use network_options::NetworkOptions;
 use pool::Pool;
 use reserved_addresses::ReservedAddresses;
 pub use swarm::Role;

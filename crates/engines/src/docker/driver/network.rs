@@ -46,9 +46,9 @@ impl Plugin {
             .subnets()
             .find_map(|data| data.pool.parse::<Cidr>().ok());
         let key = match self.role {
-            Role::Host => options.key(first, &default),
             // All nodes are told this id.
-            Role::Swarm => asked.network.parse().map(NetworkKey::Swarm),
+            Role::Swarm if options.name.is_none() => asked.network.parse().map(NetworkKey::Swarm),
+            Role::Swarm | Role::Host => options.key(first, &default),
         }?;
         let multicast = options.multicast;
         router

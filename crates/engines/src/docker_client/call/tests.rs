@@ -138,7 +138,7 @@ async fn the_interfaces_of_containers_that_still_run_are_read() {
 async fn a_container_moves_to_the_new_network_with_its_settings() {
     let (stand_in, docker) = start();
     let details = r#"{"Name":"/web","NetworkSettings":{"Networks":{"n":{"NetworkID":"old",
-        "Aliases":["c","www"],"IPAMConfig":{"IPv4Address":"10.0.0.2"},"Links":["db:db"]}}}}"#;
+        "GwPriority":7,"MacAddress":"02:00:00:00:00:07","Aliases":["c","www"],"IPAMConfig":{"IPv4Address":"10.0.0.2"},"Links":["db:db"]}}}}"#;
     let answers = [
         (200, r#"[{"Id":"c","State":"exited"}]"#),
         (200, details),
@@ -152,7 +152,8 @@ async fn a_container_moves_to_the_new_network_with_its_settings() {
     let leave = json!({ "Container": "c", "Force": true });
     assert_eq!(requests[2], format!("POST /networks/n/disconnect {leave}"));
     let join = json!({ "Container": "c", "EndpointConfig": { "Aliases": ["www"],
-        "IPAMConfig": { "IPv4Address": "10.0.0.2" }, "Links": ["db:db"], "DriverOpts": null } });
+        "IPAMConfig": { "IPv4Address": "10.0.0.2" }, "Links": ["db:db"], "DriverOpts": null,
+        "GwPriority": 7, "MacAddress": "02:00:00:00:00:07" } });
     assert_eq!(requests[3], format!("POST /networks/new/connect {join}"));
 }
 

@@ -41,7 +41,7 @@ pub(super) struct Port {
     /// How often the other end came up or went down.
     carrier_changes: Option<u32>,
     /// The note written when the container was attached.
-    note: String,
+    pub(super) note: String,
 }
 
 impl Port {
@@ -156,6 +156,11 @@ impl Container {
 
     pub(super) fn is_restorable(&self) -> bool {
         self.whole.is_some()
+    }
+
+    /// Whether its link would be made again if it were deleted, or may be about to be replaced.
+    pub(super) fn may_be_back(&self) -> bool {
+        self.is_restorable() || !self.is_present() && self.counts_as_present()
     }
 
     /// Whether it has just started, so that its engine may still be adding interfaces.

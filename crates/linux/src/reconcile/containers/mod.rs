@@ -329,10 +329,17 @@ impl Containers {
             let those = self.known.iter().filter(|(_, container)| has(container));
             those.map(|(name, _)| name.clone()).collect()
         };
+        let attached = self
+            .known
+            .values()
+            .filter(|container| container.is_present() || container.may_be_back());
         let ports = Ports {
             version,
-            present: names(Container::counts_as_present),
-            restorable: names(Container::is_restorable),
+            containers: attached
+                .map(|container| container.port.note.clone())
+                .collect(),
+            present: names(Container::is_present),
+            restorable: names(Container::may_be_back),
             big_tcp: names(|container| container.is_present() && container.port.allows_big_tcp),
         };
         if is_listed || ports != self.reported_ports {

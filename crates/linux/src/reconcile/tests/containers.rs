@@ -48,7 +48,10 @@ fn ports_are_reported_as_they_come_and_go() {
         netlink.add_veth(END, "other").await.unwrap();
         until("there", async || host.ports().present.iter().eq([END])).await;
         netlink.del_link(END).await.unwrap();
-        until("gone", async || host.ports().present.is_empty()).await;
+        // A new link of this name that is registered now must not be taken for made.
+        bind(&mut host, &[END, "weftplnext"], None).await;
+        assert!(host.ports().present.is_empty());
+        until("gone", async || host.ports().restorable.is_empty()).await;
     });
 }
 

@@ -24,6 +24,7 @@ async fn set(host: &mut Host, exposed: Option<Exposed>) {
 
 fn exposed(cidr: &str) -> Exposed {
     Exposed {
+        ports: Vec::new(),
         bridge: BRIDGE.to_owned(),
         control_port: 6783,
         masqueraded: vec![Masqueraded {

@@ -1,0 +1,83 @@
+//! Input from the container engine in the environment: which container is meant.
+
+use std::collections::BTreeMap;
+use std::env;
+use std::path::PathBuf;
+
+use weft_api::ContainerId;
+use weft_api::cni::PREFIX;
+
+use super::failure::Failure;
+
+/// The container in question.
+#[derive(Debug, Clone)]
+pub(super) struct Call {
+    /// The attachment's id.
+    pub(super) id: ContainerId,
+    /// The engine's id of the container.
+    pub(super) container: String,
+    pub(super) ifname: String,
+    /// Where its network namespace is; none once it has ended.
+    pub(super) netns: Option<PathBuf>,
+    /// `CNI_ARGS`, by name.
+    pub(super) args: BTreeMap<String, String>,
+}
+
+impl Call {
+    /// The call for the network that the engine calls so.
+    pub(super) fn of_environment(network: &str) -> Result<Self, Failure> {
+        let (container, ifname) = (variable("CNI_CONTAINERID")?, variable("CNI_IFNAME")?);
+        let netns = env::var_os("CNI_NETNS").filter(|path| !path.is_empty());
+        Ok(Self {
+            id: attachment_id(network, &container, &ifname)?,
+            container,
+            ifname,
+            netns: netns.map(PathBuf::from),
+            args: arguments(&env::var("CNI_ARGS").unwrap_or_default()),
+        })
+    }
+
+    /// One of `CNI_ARGS`, unless it is empty.
+    pub(super) fn arg(&self, name: &str) -> Option<&str> {
+        self.args
+            .get(name)
+            .map(String::as_str)
+            .filter(|value| !value.is_empty())
+    }
+
+    #[cfg(test)]
+    pub(super) fn with_args(args: &str) -> Self {
+        Self {
+            id: ContainerId::expose(),
+            container: "c1".to_owned(),
+            ifname: "eth0".to_owned(),
+            netns: None,
+            args: arguments(args),
+        }
+    }
+}
+
+/// The id that an attachment's addresses are filed under.
+pub(super) fn attachment_id(
+    network: &str,
+    container: &str,
+    ifname: &str,
+) -> Result<ContainerId, Failure> {
+    let id = format!("{PREFIX}{network}:{container}:{ifname}");
+    ContainerId::new(id).map_err(|error| Failure::variable("CNI_CONTAINERID", error))
+}
+
+pub(super) fn variable(name: &'static str) -> Result<String, Failure> {
+    env::var(name)
+        .ok()
+        .filter(|value| !value.is_empty())
+        .ok_or_else(|| Failure::variable(name, "is missing"))
+}
+
+/// `IgnoreUnknown=1;K8S_POD_NAME=web`
+fn arguments(text: &str) -> BTreeMap<String, String> {
+    text.split(';')
+        .filter_map(|pair| pair.split_once('='))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect()
+}

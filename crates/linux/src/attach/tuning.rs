@@ -1,0 +1,70 @@
+//! Settings of an attached interface that are applied once, and are the container's own from then on.
+
+use std::net::IpAddr;
+
+use nix::errno::Errno;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMetric};
+
+use super::AttachError;
+use crate::addresses::{MAIN, Route};
+use crate::netlink::NetlinkResultExt;
+use crate::netns::{NetNs, with_netlink};
+
+/// What a route has beyond its subnet and next hop.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RouteOptions {
+    /// Its metric.
+    pub priority: Option<u32>,
+    /// Its table, if not the main one.
+    pub table: Option<u32>,
+    /// The MTU of its path.
+    pub mtu: Option<u32>,
+    /// The segment size that TCP announces.
+    pub advmss: Option<u32>,
+}
+
+/// Sets an interface's MTU, and adds routes through it, each as subnet, next hop and options.
+///
+/// # Errors
+/// If the namespace cannot be entered, or the kernel refuses.
+pub async fn tune(
+    ns: &NetNs,
+    ifname: &str,
+    mtu: Option<u32>,
+    routes: Vec<((IpAddr, u8), IpAddr, RouteOptions)>,
+) -> Result<(), AttachError> {
+    if mtu.is_none() && routes.is_empty() {
+        return Ok(());
+    }
+    let ifname = ifname.to_owned();
+    with_netlink(ns, async move |_, there| {
+        if let Some(mtu) = mtu {
+            there.set_mtu(&ifname, mtu).await?;
+        }
+        let index = there.link_index(&ifname).await?;
+        for (subnet, gateway, options) in routes {
+            let route = Route {
+                table: options.table.unwrap_or(MAIN),
+                ..Route::new(subnet, Some(gateway), index)
+            };
+            let metrics = options
+                .mtu
+                .map(RouteMetric::Mtu)
+                .into_iter()
+                .chain(options.advmss.map(RouteMetric::Advmss));
+            let mut message = route.message();
+            message
+                .attributes
+                .extend(options.priority.map(RouteAttribute::Priority));
+            message
+                .attributes
+                .push(RouteAttribute::Metrics(metrics.collect()));
+            let added = there.handle().route().add(message).execute().await;
+            let added: Result<(), _> =
+                added.to_unless(Errno::EEXIST, || format!("add the route {route}"));
+            added?;
+        }
+        Ok(())
+    })
+    .await?
+}
