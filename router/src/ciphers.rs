@@ -16,8 +16,26 @@ pub fn by_speed(aes_in_hardware: bool, now: impl Fn() -> Instant) -> Vec<Suite> 
         return vec![Suite::ChaCha20Poly1305];
     }
     let mut suites = Suite::ALL.to_vec();
+    suites.retain(|suite| tag(*suite) == Some(known_tag(*suite)));
     suites.sort_by_cached_key(|suite| seal_time(*suite, &now));
     suites
+}
+
+/// The end of a sealed datagram of zeros. Some emulators get the instructions of a cipher wrong, and no other host could
+/// open what it seals there.
+fn tag(suite: Suite) -> Option<u64> {
+    let mut datagram = vec![0; MESSAGE + OVERHEAD];
+    SendSession::new(suite, &[0; 32], ReceiverIndex(0)).seal(&mut datagram).ok()?;
+    datagram.last_chunk().copied().map(u64::from_be_bytes)
+}
+
+const fn known_tag(suite: Suite) -> u64 {
+    match suite {
+        Suite::Aegis256X2 => 0x72e6_48bb_c806_3626,
+        Suite::Aegis256 => 0xa94a_c4d6_fd4b_1678,
+        Suite::Aes256Gcm => 0x766b_9c59_e191_ac96,
+        Suite::ChaCha20Poly1305 => 0xea54_6256_909d_de41,
+    }
 }
 
 /// How long it takes to seal some full datagrams, in the best of several rounds: others may run meanwhile.
@@ -133,6 +151,12 @@ mod tests {
             assert_eq!(agree(one, other), expected, "{one:?} {other:?}");
             assert_eq!(agree(other, one), expected, "{other:?} {one:?}");
         }
+    }
+
+    #[test]
+    fn each_cipher_seals_as_it_is_known_to() {
+        let tags = Suite::ALL.map(|suite| (suite, tag(suite).unwrap()));
+        assert_eq!(tags, Suite::ALL.map(|suite| (suite, known_tag(suite))));
     }
 
     #[test]
