@@ -1,10 +1,7 @@
-# weft as the network of a Kubernetes cluster. docs/kubernetes.md says which values to adapt first.
+# weft as the network of a Kubernetes cluster, see docs/kubernetes.md. `cargo xtask manifest` makes this of the Helm chart.
 #
 #   kubectl create secret generic weft -n kube-system --from-literal=password="$(openssl rand -hex 16)"
 #   kubectl apply -f dist/kubernetes.yaml
-#
-# Keep the DaemonSet last: when all this is deleted, its pods notice that their rights are gone, and remove the network
-# from their nodes.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -22,6 +19,18 @@ rules:
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [get, list, watch]
+- apiGroups: [policy.networking.k8s.io]
+  resources: [clusternetworkpolicies]
+  verbs: [get, list, watch]
+# To clear the condition NetworkUnavailable.
+- apiGroups: [""]
+  resources: [nodes/status]
+  verbs: [patch]
+# To learn the range of pods.
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [kube-proxy, kubeadm-config]
+  verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -35,6 +44,21 @@ subjects:
 - kind: ServiceAccount
   name: weft
   namespace: kube-system
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: weft-metrics
+  namespace: kube-system
+  labels: { app: weft }
+  annotations: { prometheus.io/scrape: "true", prometheus.io/port: "6782" }
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { app: weft }
+  # The pods declare no port: a new one could not start beside the old one then.
+  ports:
+  - { name: metrics, port: 6782 }
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -56,6 +80,13 @@ spec:
       serviceAccountName: weft
       hostNetwork: true
       priorityClassName: system-node-critical
+      nodeSelector: { kubernetes.io/os: linux }
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - { key: type, operator: NotIn, values: [virtual-kubelet] }
       tolerations:
       - operator: Exists
       # A service called `weft` would set WEFT_PORT.
@@ -70,11 +101,17 @@ spec:
           value: "yes"
         - name: WEFT_KUBERNETES_NODE
           valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
-        # The addresses of pods. Where kube-proxy has a --cluster-cidr (kubeadm's --pod-network-cidr), this must be the same.
+        # Pods get addresses of the range that kube-proxy or kubeadm have, or else of the next one.
+        - name: WEFT_KUBERNETES_RANGE
+          value: "yes"
         - name: WEFT_IPALLOC_RANGE
           value: 10.32.0.0/12
         - name: WEFT_PASSWORD
           valueFrom: { secretKeyRef: { name: weft, key: password } }
+        - name: WEFT_STATUS_ADDR
+          value: "0.0.0.0:6782"
+        - name: WEFT_STATUS_PRIVATE
+          value: "yes"
         # Docker is no concern of this router.
         - name: WEFT_DOCKER_SOCKET
           value: "off"
@@ -83,7 +120,7 @@ spec:
         - name: WEFT_NO_PROXY
           value: "yes"
         securityContext:
-          # Where nodes have AppArmor: its profile for containers is not made for routers. Kubernetes knows this line from 1.30 on.
+          # AppArmor's profile for containers is not made for routers.
           appArmorProfile: { type: Unconfined }
           capabilities:
             add: [NET_ADMIN, NET_RAW]
@@ -102,7 +139,9 @@ spec:
           timeoutSeconds: 5
           periodSeconds: 3
         resources:
-          requests: { cpu: 50m, memory: 50Mi }
+          requests:
+            cpu: 50m
+            memory: 50Mi
         volumeMounts:
         - { name: run, mountPath: /run/weft }
         - { name: state, mountPath: /var/lib/weft }
@@ -112,7 +151,11 @@ spec:
       - name: cni
         image: weft:latest
         imagePullPolicy: IfNotPresent
-        args: [setup, kubernetes, --stay]
+        args: [setup, kubernetes, --stay, --follow-password=/run/secrets/weft/password, --reset]
+        securityContext:
+          appArmorProfile: { type: Unconfined }
+          capabilities:
+            add: [NET_ADMIN, NET_RAW]
         readinessProbe:
           exec: { command: [weft, setup, kubernetes, --check] }
           timeoutSeconds: 5
@@ -121,9 +164,13 @@ spec:
           requests: { cpu: 1m, memory: 10Mi }
         volumeMounts:
         - { name: run, mountPath: /run/weft }
+        - { name: password, mountPath: /run/secrets/weft, readOnly: true }
+        - { name: state, mountPath: /var/lib/weft }
+        - { name: xtables, mountPath: /run/xtables.lock }
         - { name: plugins, mountPath: /opt/cni/bin }
         - { name: networks, mountPath: /etc/cni/net.d }
       volumes:
+      - { name: password, secret: { secretName: weft, defaultMode: 256 } }
       - { name: run, hostPath: { path: /run/weft, type: DirectoryOrCreate } }
       - { name: state, hostPath: { path: /var/lib/weft, type: DirectoryOrCreate } }
       - { name: tun, hostPath: { path: /dev/net/tun, type: CharDevice } }

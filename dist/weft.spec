@@ -3,10 +3,10 @@
 %global __strip /bin/true
 
 Name: weft
-Version: @VERSION@
+Version: %{weft_version}
 Release: 1
 Summary: One encrypted Ethernet for containers on many hosts
-License: Apache-2.0
+License: Apache-2.0 AND MIT AND BSD-3-Clause AND ISC AND Unicode-3.0 AND Zlib AND LGPL-2.1-or-later
 
 %description
 Each host runs one router. Containers of Docker, podman and Kubernetes reach
@@ -36,6 +36,8 @@ systemctl daemon-reload || :
 /usr/lib/systemd/system/weft.service
 /usr/share/bash-completion/completions/weft
 /usr/share/fish/vendor_completions.d/weft.fish
-/usr/share/zsh/vendor-completions/_weft
-/usr/share/doc/weft
+/usr/share/zsh/site-functions/_weft
+%dir /usr/share/doc/weft
+%doc /usr/share/doc/weft/README.md
+%license /usr/share/doc/weft/copyright
 /usr/share/man/man1/weft*

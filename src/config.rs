@@ -52,6 +52,8 @@ pub(crate) struct HostConfig {
     pub(crate) threads: NonZeroUsize,
     pub(crate) socket: PathBuf,
     pub(crate) status_addr: Option<SocketAddr>,
+    /// Whether other machines get only metrics and health checks there.
+    pub(crate) is_status_private: bool,
 }
 
 /// Invalid or conflicting arguments.
@@ -145,6 +147,7 @@ impl Config {
                 vxlan: args.host.vxlan.as_str().to_owned(),
                 threads: threads.unwrap_or_else(weft_dataplane::default_threads),
                 socket: socket.to_owned(),
+                is_status_private: args.host.status_private,
                 status_addr: args.host.status_addr.0.map(|at| at.0),
             },
             kubernetes: kubernetes(args)?,

@@ -10,7 +10,9 @@
 //! the API server does not grow with the number of nodes.
 
 mod cache;
+mod condition;
 mod pod;
+pub(crate) mod range;
 mod view;
 
 use std::path::{Path, PathBuf};
@@ -26,12 +28,13 @@ use weft_api::ContainerId;
 use weft_api::policy::SetLabels;
 use weft_desired::policy::Labels;
 use weft_kubernetes::{
-    Account, ApiError, Client, Namespace, NetworkPolicy, Node, Pod, Times, Update, reflect,
+    Account, ApiError, Client, ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Pod, Times,
+    Update, reflect,
 };
 use weft_linux::executor;
 use weft_peer::{ClusterView, Failure, Input, Now, Peer};
 
-pub(crate) use pod::PodRef;
+pub(crate) use pod::{PodRef, with_attachment};
 use view::Mirrored;
 use view::{Kind, View};
 
@@ -78,7 +81,21 @@ impl Kubernetes {
         thread.spawn(follow::<Node>(client.clone(), all(), sender.clone()));
         thread.spawn(follow::<Pod>(client.clone(), own_pods, sender.clone()));
         thread.spawn(follow::<Namespace>(client.clone(), all(), sender.clone()));
-        thread.spawn(follow::<NetworkPolicy>(client.clone(), all(), sender));
+        thread.spawn(follow::<NetworkPolicy>(
+            client.clone(),
+            all(),
+            sender.clone(),
+        ));
+        thread.spawn(follow::<ClusterNetworkPolicy>(
+            client.clone(),
+            all(),
+            sender,
+        ));
+        thread.spawn(condition::keep_available(
+            client.clone(),
+            node.clone(),
+            view.clone(),
+        ));
         thread.spawn(save_changes(view.clone(), state_dir));
         thread::Builder::new()
             .name("weft-kubernetes".to_owned())
@@ -125,7 +142,7 @@ impl Kubernetes {
                 .filter_map(|(id, labels)| {
                     Some((
                         ContainerId::new(id).ok()?,
-                        view.labels(&PodRef::of(labels)?)?.clone(),
+                        pod::with_attachment(view.labels(&PodRef::of(labels)?)?.clone(), labels),
                     ))
                 })
                 .collect();
@@ -177,9 +194,7 @@ async fn labels(
     let known = timeout(POD_TIMEOUT, view.wait_for(View::has_policies));
     let is_known = known.await.is_ok();
     if !is_known {
-        let why = view
-            .borrow()
-            .why_unknown(&[Kind::Policies, Kind::Namespaces]);
+        let why = view.borrow().why_unknown(&Kind::OF_POLICIES);
         return Err(refused(why));
     }
     if let Some(labels) = view.borrow().labels(pod) {

@@ -45,6 +45,7 @@ pub(crate) const LAST_WORDS: &str = "weft: error: ";
 /// # Errors
 /// The arguments are wrong, a router runs already ([`AlreadyRunning`]), or the router did not come up.
 pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> anyhow::Result<()> {
+    crate::kubernetes::range::adopt(args, tell)?;
     hide_password(args)?;
     let password = args.identity.password()?;
     if args.kubernetes.kubernetes && password.is_none() && std::env::var_os(PASSWORD).is_some() {

@@ -101,8 +101,12 @@ fn wanted_pages(
     let pages = http::pages(daemon.clone(), RecentFlows::new(&config.host.socket));
     let [http, metrics] =
         [&args.weave.http_addr, &args.weave.metrics_addr].map(|at| Some(at.as_ref()?.0?.0));
+    let status = match config.host.is_status_private {
+        true => status_page::private(pages.clone()),
+        false => pages.clone(),
+    };
     let all = [
-        ("--status-addr", config.host.status_addr, pages.clone()),
+        ("--status-addr", config.host.status_addr, status),
         ("--http-addr", http, http::weave::pages(daemon.clone())),
         ("--metrics-addr", metrics, pages),
     ];

@@ -109,6 +109,9 @@ pub fn run(
     let derive = |password: &Password| Psk::derive(password.as_str(), &args.identity.cluster);
     let psk = password.map(derive).transpose()?;
     let runtime = executor::new()?;
+    if let (true, true, Some(password)) = (args.kubernetes.kubernetes, args.takeover, password) {
+        runtime.block_on(announce_password(socket, password));
+    }
     let end = Launch {
         args,
         socket,
@@ -136,6 +139,20 @@ pub fn run(
         debug!(%error, "the event loop keeps its priority");
     }
     Err(again(password))
+}
+
+/// Has the router that is about to be replaced tell the other nodes of our password. If the Secret has just changed, they
+/// would refuse us otherwise.
+async fn announce_password(socket: &Path, password: &Password) {
+    let request = weft_api::types::AddPassword {
+        password: password.as_str().to_owned(),
+    };
+    match weft_api::Client::new(socket).add_password(&request).await {
+        Err(error) if !error.is_absence() => {
+            warn!(%error, "the other nodes may not know this password")
+        }
+        Ok(_) | Err(_) => {}
+    }
 }
 
 impl Launch<'_> {

@@ -28,7 +28,7 @@ use self::unique_keys::UniqueKeys;
 use super::{Body, Reply, Segment, command};
 use crate::clock::now;
 use crate::daemon::{Daemon, Handle};
-use crate::kubernetes::PodRef;
+use crate::kubernetes::{PodRef, with_attachment};
 
 pub(super) fn routes() -> Router<Handle> {
     let remove = command(|peer, Segment::<String>(id), now| peer.remove(Kind::Policy, &id, now));
@@ -60,6 +60,7 @@ async fn set_labels(
     }
     // The API server has more to say about a pod.
     let pod = labels.engine.as_ref().and_then(PodRef::of);
+    let reported = labels.engine.clone().unwrap_or_default();
     if let Some(pod) = pod.clone() {
         let fetching = daemon
             .call(|daemon, _| Some(daemon.io.kubernetes.as_ref()?.fetch_labels(pod)))
@@ -77,7 +78,8 @@ async fn set_labels(
                 .kubernetes
                 .as_ref()
                 .and_then(|cluster| cluster.known_labels(&pod))
-                .or(labels.engine);
+                .or(labels.engine)
+                .map(|all| with_attachment(all, &reported));
         }
         daemon.peer.set_labels(&container, labels, now)
     };
@@ -110,7 +112,11 @@ fn infos<'a>(
 ) -> Vec<api::PolicyInfo> {
     let info = |one: &PolicyInForce| {
         let policy = &one.policy;
-        let selects = |c: &&Arc<Container>| c.labels.as_ref().is_some_and(|l| policy.selects(l));
+        let selects = |c: &&Arc<Container>| {
+            c.labels
+                .as_ref()
+                .is_some_and(|l| policy.selects(l, &view.namespaces))
+        };
         let selected = view.containers.iter().filter(selects);
         api::PolicyInfo {
             name: policy.id.to_string(),

@@ -26,7 +26,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
-use weft_api::{Report, report};
+use weft_api::{Report, report, routes};
 
 use weft_peer::Failure;
 
@@ -206,6 +206,22 @@ async fn same_host(addr: SocketAddr, request: Request, next: Next) -> Response {
     }
     let error = format!("ask for this by address (http://{addr}), not as {host:?}");
     Refusal(Failure::bad(error)).into_response()
+}
+
+/// Keeps all but the metrics and the health checks from other machines, and from containers.
+pub(crate) fn private(pages: Router) -> Router {
+    let check = async |ConnectInfo(from): ConnectInfo<SocketAddr>, request: Request, next: Next| {
+        let is_public =
+            [routes::METRICS, routes::HEALTH, routes::READY].contains(&request.uri().path());
+        if is_public || from.ip().to_canonical().is_loopback() {
+            return next.run(request).await;
+        }
+        let refusal = Failure::bad(
+            "with --status-private, this is shown only to clients at a loopback address",
+        );
+        Refusal(refusal.hint("use `kubectl port-forward` or `ssh -L`")).into_response()
+    };
+    pages.layer(middleware::from_fn(check))
 }
 
 #[cfg(test)]

@@ -53,13 +53,14 @@ impl View {
         Arc::ptr_eq(&self.nodes, &other.nodes)
             && Arc::ptr_eq(&self.namespaces, &other.namespaces)
             && Arc::ptr_eq(&self.policies, &other.policies)
+            && Arc::ptr_eq(&self.cluster_policies, &other.cluster_policies)
     }
 }
 
 impl From<&View> for SavedView {
     fn from(view: &View) -> Self {
         let (nodes, namespaces) = (view.nodes.iter(), view.namespaces.iter());
-        let policies = view.policies.values().map(|info| KeptPolicy {
+        let policies = view.all_policies().map(|info| KeptPolicy {
             since: info.since,
             manifest: info.policy.to_json(),
         });
@@ -80,12 +81,17 @@ impl From<SavedView> for View {
         let name = |name: String| (String::new(), name);
         let policies = kept.policies.into_iter().filter_map(|mut kept| {
             let part = |at| Some(kept.manifest.pointer(at)?.as_str()?.to_owned());
-            let name = (part("/metadata/namespace")?, part("/metadata/name")?);
+            let name = (
+                part("/metadata/namespace").unwrap_or_default(),
+                part("/metadata/name")?,
+            );
             let spec = kept.manifest.get_mut("spec").map(Value::take);
             let info = read_policy(name.clone(), spec.unwrap_or_default(), kept.since)?;
             Some((name, info))
         });
+        let (of_cluster, policies) = policies.partition(|((namespace, _), _)| namespace.is_empty());
         Self {
+            cluster_policies: Arc::new(of_cluster),
             nodes: Arc::new(
                 kept.nodes
                     .into_iter()
@@ -95,6 +101,7 @@ impl From<SavedView> for View {
                             NodeInfo {
                                 address,
                                 is_ready: true,
+                                is_network_unavailable: false,
                             },
                         )
                     })
@@ -106,7 +113,7 @@ impl From<SavedView> for View {
                     .map(|(n, info)| (name(n), info))
                     .collect(),
             ),
-            policies: Arc::new(policies.collect()),
+            policies: Arc::new(policies),
             is_resumed: true,
             ..Self::default()
         }
@@ -140,6 +147,13 @@ mod tests {
             json!({ "metadata": { "name": "p", "namespace": "a" }, "spec": { "podSelector": {} } });
         let policy = serde_json::from_value(policy).unwrap();
         view.apply(Update::<NetworkPolicy>::Set(policy), now);
+        let spec = json!({ "tier": "Admin", "priority": 1, "subject": { "namespaces": {} } });
+        let policy =
+            serde_json::from_value(json!({ "metadata": { "name": "p" }, "spec": spec })).unwrap();
+        view.apply(
+            Update::<weft_kubernetes::ClusterNetworkPolicy>::Set(policy),
+            now,
+        );
         for _ in 0..2 {
             save(dir.path(), &view).unwrap();
         }
@@ -150,7 +164,7 @@ mod tests {
             (&again.nodes, &again.namespaces),
             (&view.nodes, &view.namespaces)
         );
-        assert_eq!(again.policies, view.policies);
+        assert!(again.all_policies().eq(view.all_policies()) && again.cluster_policies.len() == 1);
         fs::write(dir.path().join(FILE), "{").unwrap();
         assert!(!load(dir.path()).is_resumed);
     }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use weft_desired::policy::{Labels, Namespaces, Policy, PolicyId};
-use weft_kubernetes::{Namespace, NetworkPolicy, Node, Object, Pod, Update};
+use weft_kubernetes::{ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Object, Pod, Update};
 use weft_peer::{ClusterPolicy, ClusterView};
 
 use super::pod::{self, Name, PodRef};
@@ -25,9 +25,10 @@ pub(crate) struct View {
     pub(crate) pods: Map<PodInfo>,
     pub(crate) namespaces: Map<NamespaceInfo>,
     pub(crate) policies: Map<ClusterPolicy>,
+    pub(crate) cluster_policies: Map<ClusterPolicy>,
     /// Something is known from the last run.
     pub(super) is_resumed: bool,
-    pub(super) sync_states: [SyncState; 4],
+    pub(super) sync_states: [SyncState; 5],
 }
 
 weft_wire::labelled! {
@@ -38,7 +39,14 @@ weft_wire::labelled! {
         Pods = "pods",
         Namespaces = "namespaces",
         Policies = "networkpolicies",
+        ClusterPolicies = "clusternetworkpolicies",
     }
+}
+
+impl Kind {
+    /// Those that decide which policies are about a pod.
+    pub(super) const OF_POLICIES: [Self; 3] =
+        [Self::Policies, Self::ClusterPolicies, Self::Namespaces];
 }
 
 /// Whether the objects of one kind are up to date.
@@ -56,6 +64,7 @@ pub(crate) struct NodeInfo {
     /// Where it is reached by the others.
     pub(super) address: Option<IpAddr>,
     pub(super) is_ready: bool,
+    pub(super) is_network_unavailable: bool,
 }
 
 /// A pod of this node.
@@ -79,7 +88,7 @@ pub(super) trait Mirrored: Object {
     type Info: Clone + PartialEq;
     const KIND: Kind;
 
-    /// None if there can be no such object.
+    /// None if there can be no such object, or it is of no concern.
     fn info(self) -> Option<Self::Info>;
     fn all(view: &mut View) -> &mut Map<Self::Info>;
 }
@@ -104,8 +113,9 @@ impl View {
                 differs || is_news
             }
             Update::Set(object) => {
-                let (Some((name, info)), all) = (pair(object), T::all(self)) else {
-                    return false;
+                let (name, all) = (name(&object), T::all(self));
+                let Some(info) = object.info() else {
+                    return all.contains_key(&name) && Arc::make_mut(all).remove(&name).is_some();
                 };
                 let differs = all.get(&name) != Some(&info);
                 if differs {
@@ -142,12 +152,17 @@ impl View {
             let is_listed = self.sync_states[kind as usize].is_listed;
             is_listed || self.is_resumed && self.fault(kind).is_some()
         };
-        is_known(Kind::Policies) && is_known(Kind::Namespaces)
+        Kind::OF_POLICIES.into_iter().all(is_known)
     }
 
     /// Whether every cached kind was received in this run or the last; the next would treat a missing one as empty.
     pub(super) fn is_whole(&self) -> bool {
-        let kept = [Kind::Nodes, Kind::Namespaces, Kind::Policies];
+        let kept = [
+            Kind::Nodes,
+            Kind::Namespaces,
+            Kind::Policies,
+            Kind::ClusterPolicies,
+        ];
         self.is_resumed
             || kept
                 .iter()
@@ -167,6 +182,11 @@ impl View {
     pub(crate) fn labels(&self, pod: &PodRef) -> Option<&Labels> {
         let found = self.pods.get(&pod.name)?;
         pod.is(&found.identity).then_some(&found.labels)
+    }
+
+    /// The policies of both kinds.
+    pub(super) fn all_policies(&self) -> impl Iterator<Item = &ClusterPolicy> {
+        self.policies.values().chain(self.cluster_policies.values())
     }
 
     /// What the peer on this node needs of it.
@@ -205,7 +225,7 @@ impl View {
                 .collect(),
             nodes_unknown: (!has_nodes).then(|| self.why_unknown(&[Kind::Nodes])),
             are_nodes_current: self.is_current(Kind::Nodes),
-            policies: self.policies.values().cloned().collect(),
+            policies: self.all_policies().cloned().collect(),
             namespaces: Arc::new(namespaces),
             current: Kind::ALL
                 .into_iter()
@@ -226,9 +246,10 @@ impl Mirrored for Node {
     const KIND: Kind = Kind::Nodes;
 
     fn info(self) -> Option<Self::Info> {
-        Some(NodeInfo {
-            address: self.internal_ip(),
+        self.can_run_weft().then(|| NodeInfo {
+            address: self.address(),
             is_ready: self.is_ready(),
+            is_network_unavailable: self.is_network_unavailable(),
         })
     }
 
@@ -281,19 +302,37 @@ impl Mirrored for NetworkPolicy {
     }
 }
 
-/// Parses a policy. One that is not understood denies all traffic. `None` if its name is invalid, which the server
+impl Mirrored for ClusterNetworkPolicy {
+    type Info = ClusterPolicy;
+    const KIND: Kind = Kind::ClusterPolicies;
+
+    fn info(self) -> Option<ClusterPolicy> {
+        self.0.info()
+    }
+
+    fn all(view: &mut View) -> &mut Map<ClusterPolicy> {
+        &mut view.cluster_policies
+    }
+}
+
+/// Parses a policy, which is cluster-wide if it has no namespace. One that is not understood denies all traffic. `None` if its name is invalid, which the server
 /// never allows.
 pub(super) fn read_policy(
     (namespace, name): Name,
     spec: Value,
     since: u64,
 ) -> Option<ClusterPolicy> {
-    let id = PolicyId::new(&namespace, &name).ok()?;
-    let metadata = json!({ "namespace": namespace, "name": name });
-    let read = Policy::new(json!({ "metadata": metadata, "spec": spec }));
-    let (policy, fault) = match read {
+    let id = if namespace.is_empty() {
+        PolicyId::of_cluster(&name)
+    } else {
+        PolicyId::new(&namespace, &name)
+    };
+    let closed = Policy::closed(id.ok()?, &spec);
+    let mut manifest = closed.to_json();
+    manifest["spec"] = spec;
+    let (policy, fault) = match Policy::new(manifest) {
         Ok(policy) => (policy, None),
-        Err(error) => (Policy::closed(id, &spec), Some(error.to_string())),
+        Err(error) => (closed, Some(error.to_string())),
     };
     Some(ClusterPolicy {
         policy: Arc::new(policy),

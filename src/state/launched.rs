@@ -52,6 +52,11 @@ impl Launched {
         })
     }
 
+    /// Its `--ipalloc-range`.
+    pub(crate) fn into_range(mut self) -> Option<String> {
+        self.settings.remove("ipalloc-range")
+    }
+
     pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
         private_file::save(dir, FRESH, FILE, self)
     }

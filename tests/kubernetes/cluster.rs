@@ -1,20 +1,19 @@
-//! The cluster: `kube.sh` in a folder that has what it needs.
+//! The cluster that `kube.sh` makes.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{env, fs};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::command::{Outcome, ensure, eventually, run_within, words};
-use super::images;
 
 /// How long anything in a cluster may take on a busy machine.
 pub(crate) const LONG: Duration = Duration::from_secs(180);
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kubernetes/kube.sh");
 
 /// A cluster without a network. It goes down with this value.
 #[derive(Debug)]
@@ -33,53 +32,20 @@ impl Cluster {
             folder: folder.into(),
             nodes: (1..=nodes).map(|number| format!("n{number}")).collect(),
         };
-        cluster.measure_plugins();
-        cluster.allow_dual_stack();
         cluster.script(&["up", &nodes.to_string()]).success();
-        for node in &cluster.nodes {
-            // The API server's address as a service leads nowhere without.
-            let gateway = "ip route add default via 10.88.0.254";
-            cluster.on(node, gateway).success();
-            // As with systemd: the daemons share one part of the processors, and pods have another.
-            let part = "cd /sys/fs/cgroup/cpu && mkdir system && for p in $(cat cgroup.procs); do echo $p > system/cgroup.procs; done";
-            let _ = cluster.on(node, part);
-        }
-        let image = TempDir::with_prefix("weft-kubernetes-").unwrap();
-        let archive = image.path().join("weft.tar");
-        archive_router(&cluster.folder.join("mkimg.py"), &archive);
         cluster
-            .script(&["load", archive.to_str().unwrap()])
-            .success();
-        cluster
-    }
-
-    /// Has every containerd tell how long plugins take.
-    fn measure_plugins(&self) {
-        let file = self.folder.join("containerd.toml");
-        let mut config = fs::read_to_string(&file).unwrap();
-        if !config.contains("[metrics]") {
-            config.push_str("[metrics]\n  address = \"127.0.0.1:1338\"\n");
-            fs::write(file, config).unwrap();
-        }
-    }
-
-    /// Has pods report an address of each family, which this release does only behind a feature gate.
-    fn allow_dual_stack(&self) {
-        let file = self.folder.join("kube.sh");
-        let mut script = fs::read_to_string(&file).unwrap();
-        for program in ["$BIN/kube-apiserver", "$BIN/kubelet"] {
-            let gated = format!("{program} --feature-gates=IPv6DualStack=true --");
-            if !script.contains(&gated) {
-                script = script.replace(&format!("{program} --"), &gated);
-            }
-        }
-        fs::write(file, script).unwrap();
     }
 
     fn script(&self, args: &[&str]) -> Outcome {
-        let script = self.folder.join("kube.sh");
-        let mut command = words(&[&[script.to_str().unwrap()], args].concat());
-        run_within(LONG, command.env("CNI", "none"))
+        run_within(LONG * 2, &mut words(&[&[SCRIPT], args].concat()))
+    }
+
+    /// `helm` for the namespace `kube-system`; what it printed.
+    #[track_caller]
+    pub(crate) fn helm(&self, args: &str) -> String {
+        let args: Vec<&str> = args.split_whitespace().collect();
+        self.script(&[&["helm", "-n", "kube-system"], args.as_slice()].concat())
+            .success()
     }
 
     /// `kubectl` as the cluster's administrator.
@@ -94,18 +60,13 @@ impl Cluster {
         self.try_kubectl(args).success()
     }
 
-    /// What the cluster's own checks of its network say.
-    pub(crate) fn smoke(&self) -> String {
-        self.script(&["smoke"]).printed
-    }
-
     /// An object, or all of a kind.
     #[track_caller]
     pub(crate) fn get(&self, what: &str) -> Value {
         serde_json::from_str(&self.kubectl(&format!("get {what} -o json"))).unwrap()
     }
 
-    /// A line for the shell on a node; `cp` is the control plane.
+    /// A line for the shell on a node, or on `out`.
     pub(crate) fn on(&self, node: &str, line: &str) -> Outcome {
         self.script(&["on", node, "bash", "-c", line])
     }
@@ -183,15 +144,15 @@ impl Cluster {
 
     /// Where a file of a node is for us.
     pub(crate) fn path(&self, node: &str, path: &str) -> PathBuf {
-        self.folder.join("run").join(node).join(path)
+        let first =
+            fs::read_to_string(self.folder.join("run").join(node).join("init.pid")).unwrap();
+        format!("/proc/{}/root/{path}", first.trim()).into()
     }
 
     /// All of a node ends at once.
     #[track_caller]
     pub(crate) fn power_off(&self, node: &str) {
-        let first = fs::read_to_string(self.path(node, "init.pid")).unwrap();
-        let first: i32 = first.trim().parse().unwrap();
-        kill(Pid::from_raw(first), Signal::SIGKILL).unwrap();
+        self.script(&["off", node]).success();
     }
 
     /// What helps to understand a failure.
@@ -213,38 +174,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        let mut down = Command::new(self.folder.join("kube.sh"));
+        let mut down = Command::new(SCRIPT);
         let _ = down.arg("down").stdout(Stdio::null()).status();
     }
-}
-
-/// Writes the router's image as an archive, by a script that makes archives of roots.
-#[track_caller]
-fn archive_router(script: &Path, archive: &Path) {
-    let folder = TempDir::with_prefix("weft-image-").unwrap();
-    let root = folder.path();
-    images::base(root);
-    let program = root.join("usr/local/bin/weft");
-    fs::create_dir_all(program.parent().unwrap()).unwrap();
-    fs::copy(images::stripped().path().join("weft"), program).unwrap();
-    let dockerfile = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("Dockerfile"));
-    let dockerfile = dockerfile.unwrap();
-    let said = |word: &str| {
-        dockerfile
-            .lines()
-            .find_map(|line| line.strip_prefix(word))
-            .unwrap()
-    };
-    let image = [
-        archive.to_str().unwrap(),
-        root.to_str().unwrap(),
-        "docker.io/library/weft:latest",
-        said("ENTRYPOINT "),
-        said("CMD "),
-    ];
-    run_within(
-        LONG,
-        &mut words(&[&[script.to_str().unwrap()], image.as_slice()].concat()),
-    )
-    .success();
 }

@@ -9,6 +9,7 @@ use weft_api::Report;
 
 use super::cluster::Cluster;
 use super::command::{ensure, eventually};
+use super::pods::IMAGE;
 
 const COUNT: usize = 200;
 /// How long a busy machine may take for all of them.
@@ -95,7 +96,7 @@ fn pod(number: usize, node: &str) -> Value {
         "spec": {
             "nodeName": node,
             "terminationGracePeriodSeconds": 0,
-            "containers": [{ "name": "c", "image": "k8s.gcr.io/pause:3.2" }],
+            "containers": [{ "name": "c", "image": IMAGE }],
         },
     })
 }

@@ -1,12 +1,12 @@
-//! `cargo xtask kubernetes`: weft as the network of a real Kubernetes cluster, installed by `dist/kubernetes.yaml`.
+//! `cargo xtask kubernetes`: weft as the network of a real dual-stack Kubernetes cluster, installed by the Helm chart.
 //!
 //! ```text
-//!     control plane      n1, n2, n3: containerd, kubelet, kube-proxy      hosts with Docker and podman
-//!      10.88.0.254                   10.88.0.1, .2, .3                         10.88.0.11, .12
-//!            └────────────────────────────┴──────────────────────────────────────┘
+//!     out           n1 (with the control plane), n2, n3      hosts with Docker and podman
+//!  10.88.0.100              10.88.0.1, .2, .3                     10.88.0.11, .12
+//!      └───────────────────────────┴─────────────────────────────────────┘
 //! ```
-//! The cluster comes from a folder that `xtask` prepares, since Kubernetes has to be built first; it is up for all steps
-//! and goes down whatever happens. A new step is a function in `kubernetes/steps.rs` with a line in [`steps::ALL`].
+//! `kube.sh` makes the cluster of what `xtask` has fetched; it is up for all steps, and goes down whatever happens.
+//! A new step is a function with a line in [`steps::ALL`].
 #![forbid(unsafe_code)]
 #![allow(
     dead_code,
@@ -28,12 +28,13 @@ mod command;
 mod crowd;
 #[path = "../docker/images.rs"]
 mod images;
-mod manifest;
+mod lifecycle;
 mod outside;
 #[path = "../docker/podman.rs"]
 mod podman;
 mod pods;
 mod policies;
+mod services;
 mod silence;
 mod steps;
 
@@ -43,7 +44,7 @@ use std::time::Instant;
 
 use cluster::Cluster;
 
-/// Takes the steps whose names contain the first argument, after those that all others need.
+/// Takes the steps whose names contain a word of the first argument, after those that all others need.
 fn main() -> ExitCode {
     let wanted = std::env::args().nth(1).unwrap_or_default();
     let Ok(cluster) = catch_unwind(|| Cluster::up(3)) else {
@@ -51,7 +52,7 @@ fn main() -> ExitCode {
     };
     let (mut passed, mut failed) = (0, 0);
     for step in steps::ALL {
-        if !(step.always || step.name.contains(&wanted)) {
+        if !(step.always || wanted.split(',').any(|word| step.name.contains(word))) {
             continue;
         }
         let begin = Instant::now();

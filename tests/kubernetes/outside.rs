@@ -4,11 +4,12 @@ use super::bed::Bed;
 use super::cluster::Cluster;
 use super::command::{Outcome, SOON, ensure, eventually, run, words};
 use super::images::{self, BUSYBOX};
-use super::manifest::RANGES;
 use super::podman;
 
 /// The password of the network.
 pub(crate) const PASSWORD: &str = "b6e5d1a0c3f24e8e";
+/// Those that `kube.sh` gives kube-proxy.
+const RANGES: &str = "10.244.0.0/16,fd57:1::/64";
 const DOCKER: &str = "node01";
 const PODMAN: &str = "node02";
 
@@ -67,8 +68,8 @@ pub(crate) fn join(cluster: &Cluster) -> String {
 fn plug_in(bed: &Bed, host: &str, address: &str) {
     let first = bed.first(host);
     for line in [
-        format!("ip -n kube-lan link add v-{host} type veth peer name kube0 netns {first}"),
-        format!("ip -n kube-lan link set v-{host} master br0 up"),
+        format!("ip -n weft-kube-lan link add v-{host} type veth peer name kube0 netns {first}"),
+        format!("ip -n weft-kube-lan link set v-{host} master br0 up"),
         format!("nsenter -n -t {first} ip addr add {address}/24 dev kube0"),
         format!("nsenter -n -t {first} ip link set kube0 up"),
     ] {

@@ -1,6 +1,7 @@
 //! Each case of the API's documentation, applied by `kubectl`: who reaches whom among pods of two nodes and namespaces.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::thread;
 use std::time::Instant;
 
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 use super::cases::{PLACES, Place, cases};
 use super::cluster::{Cluster, LONG};
 use super::command::{SOON, ensure, eventually};
-use super::pods::IMAGE;
+use super::pods::{IMAGE, ask, serve};
 
 /// Where a pod's IPv4 and IPv6 address are in its list.
 const FAMILIES: [usize; 2] = [0, 1];
@@ -50,9 +51,7 @@ pub(crate) fn all_hold(cluster: &Cluster) -> String {
 
 /// Applies each case and waits for its verdicts; says how many there were.
 fn try_cases(cluster: &Cluster, addresses: &[Vec<String>]) -> usize {
-    let mut cases = cases(addresses);
-    // This release drops the end of a range unread.
-    cases.retain(|case| !case.spec.to_string().contains("endPort"));
+    let cases = cases(addresses);
     for case in &cases {
         let policy = json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
@@ -97,7 +96,8 @@ fn pod(place: &Place) -> Value {
         namespace,
         role,
     } = place;
-    let serve = "/agnhost netexec --http-port=7001 --udp-port=7001 & exec /agnhost netexec --http-port=7002";
+    let udp = "socat UDP6-RECVFROM:7001,fork PIPE";
+    let serve = format!("{udp} & {} & {}", serve(7001), serve(7002));
     json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": { "name": name, "namespace": namespace, "labels": { "role": role, "case": "1" } },
@@ -137,12 +137,51 @@ fn reached(cluster: &Cluster, addresses: &[Vec<String>], family: usize) -> BTree
 fn questions(from: &Place, to: &Place, address: &str) -> String {
     let (from, to) = (from.name, to.name);
     let tcp = |port: u16| {
-        format!("(nc -w 1 {address} {port} -e true && echo {from} {to} tcp {port}) 2>/dev/null &\n")
+        format!(
+            "({} >/dev/null && echo {from} {to} tcp {port}) 2>/dev/null &\n",
+            ask(address, port)
+        )
     };
-    // The pod's own server asks by UDP.
-    let path = format!("/dial?host={address}&port=7001&protocol=udp&request=hostname&tries=1");
-    let ask = format!("printf 'GET {path} HTTP/1.0\\r\\n\\r\\n' | timeout 2 nc 127.0.0.1 7001");
-    let udp =
-        format!("({ask} | grep -q responses.*{to} && echo {from} {to} udp 7001) 2>/dev/null &\n");
+    let at = SocketAddr::new(address.parse().unwrap(), 7001);
+    let udp = format!("(echo {from} {to} udp 7001 | socat -t2 - UDP:{at}) 2>/dev/null &\n");
     tcp(7001) + &tcp(7002) + &udp
+}
+
+/// Its definition is installed while weft runs. No policy of a namespace overrides it.
+pub(crate) fn of_cluster(cluster: &Cluster) -> String {
+    let group = "policy.networking.k8s.io";
+    let schema = json!({ "openAPIV3Schema": { "type": "object", "x-kubernetes-preserve-unknown-fields": true } });
+    let definition = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": { "name": format!("clusternetworkpolicies.{group}"), "annotations": { "api-approved.kubernetes.io": "unapproved" } },
+        "spec": {
+            "group": group, "scope": "Cluster",
+            "names": { "kind": "ClusterNetworkPolicy", "plural": "clusternetworkpolicies" },
+            "versions": [{ "name": "v1alpha2", "served": true, "storage": true, "schema": schema }],
+        },
+    });
+    cluster.apply(&definition.to_string());
+    cluster.kubectl("wait --for=condition=Established crd --all");
+    let pods = |app: &str| json!({ "pods": { "namespaceSelector": {}, "podSelector": { "matchLabels": { "app": app } } } });
+    let policies = json!({ "apiVersion": "v1", "kind": "List", "items": [{
+        "apiVersion": format!("{group}/v1alpha2"), "kind": "ClusterNetworkPolicy", "metadata": { "name": "b" },
+        "spec": { "tier": "Admin", "priority": 1, "subject": pods("b"), "ingress": [
+            { "action": "Pass", "from": [pods("a")] },
+            { "action": "Deny", "from": [{ "namespaces": {} }] },
+        ] },
+    }, {
+        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": { "name": "all" },
+        "spec": { "podSelector": {}, "ingress": [{}] },
+    }] });
+    cluster.apply(&policies.to_string());
+    let addresses = cluster
+        .service_addresses("b")
+        .map(|address| address.to_string());
+    for b in &addresses {
+        cluster.is_denied("c", b, 80);
+        cluster.seen("a", b, 80);
+    }
+    cluster.delete(&policies.to_string());
+    cluster.seen("c", &addresses[0], 80);
+    String::new()
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::thread;
 use std::time::Duration;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, LONG};
 use super::command::Outcome;
 
 /// The longest silence between two pods.
@@ -12,6 +12,12 @@ use super::command::Outcome;
 pub(crate) struct Silence {
     pub(crate) same_node: Duration,
     pub(crate) other_node: Duration,
+}
+
+impl Silence {
+    pub(crate) fn is_none(&self) -> bool {
+        self.same_node.is_zero() && self.other_node.is_zero()
+    }
 }
 
 impl fmt::Display for Silence {
@@ -24,14 +30,14 @@ impl fmt::Display for Silence {
     }
 }
 
-/// Has `a` ask `b`, on another node, and `c`, on its own, all the time while something happens, which may take so long.
-pub(crate) fn silence(cluster: &Cluster, timeout: Duration, happens: impl FnOnce()) -> Silence {
-    let (b, c) = (cluster.address("b"), cluster.address("c"));
+/// Has `a` ask `b`, on another node, and `c`, on its own, all the time while something happens.
+pub(crate) fn silence(cluster: &Cluster, happens: impl FnOnce()) -> Silence {
+    let (b, c) = (cluster.addresses("b")[0], cluster.addresses("c")[0]);
     thread::scope(|scope| {
         let ask = |addr: std::net::IpAddr| {
             let line = format!(
                 "ping -i 0.1 -w {} {addr} & echo $! > /tmp/{addr}; wait",
-                timeout.as_secs()
+                LONG.as_secs()
             );
             scope.spawn(move || longest(&cluster.inside("a", &line)))
         };
@@ -39,7 +45,7 @@ pub(crate) fn silence(cluster: &Cluster, timeout: Duration, happens: impl FnOnce
         thread::sleep(Duration::from_secs(1));
         happens();
         // Both have heard what came of it.
-        thread::sleep(Duration::from_secs(10));
+        thread::sleep(Duration::from_secs(5));
         cluster.inside("a", &format!("kill -INT $(cat /tmp/{b} /tmp/{c})"));
         Silence {
             same_node: same_node.join().unwrap(),

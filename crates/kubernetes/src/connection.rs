@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header::{ACCEPT, AUTHORIZATION, HOST, HeaderValue, USER_AGENT};
+use hyper::header::{
+    ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER, USER_AGENT,
+};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
@@ -41,6 +43,8 @@ const BODY: Duration = Duration::from_secs(120);
 const PROBES: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(5)];
 /// How long sent data may stay unacknowledged before the connection counts as dead.
 const DEAD: Duration = Duration::from_secs(20);
+/// The longest pause that a server can ask for.
+const MAX_PAUSE: Duration = Duration::from_secs(120);
 /// Maximum size in bytes of a non-watch response, across all pages; enough for ten thousand nodes.
 pub(crate) const MAX_ANSWER: usize = 256 << 20;
 /// Maximum size in bytes of an error response.
@@ -70,6 +74,20 @@ impl Client {
         parse(&whole(answer, MAX_ANSWER).await?)
     }
 
+    /// Merges these fields into an object, lists by their keys.
+    ///
+    /// # Errors
+    /// The server is not reached, or refuses.
+    pub async fn patch(&self, path: &str, fields: &serde_json::Value) -> Result<(), ApiError> {
+        let request =
+            Request::patch(path).header(CONTENT_TYPE, "application/strategic-merge-patch+json");
+        self.connect()
+            .await?
+            .send(request, fields.to_string().into())
+            .await
+            .map(drop)
+    }
+
     /// Opens a connection.
     pub(crate) async fn connect(&self) -> Result<Connection, ApiError> {
         let (account, server) = (&self.0, self.server());
@@ -97,7 +115,10 @@ impl Client {
         };
         let late = |_| unreachable(format!("no answer within {} s", CONNECT.as_secs()));
         let connected = timeout(CONNECT, connecting).await.map_err(late)?;
-        let stream = connected.map_err(|error| unreachable(error.to_string()))?;
+        let stream = connected.map_err(|error| match error.to_string() {
+            why if why.contains("UnsupportedSignatureAlgorithm") => ApiError::Algorithm,
+            why => unreachable(why),
+        })?;
         let (sender, driver) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| unreachable(error.to_string()))?;
@@ -127,7 +148,7 @@ impl Client {
 #[derive(Debug)]
 pub(crate) struct Connection {
     client: Client,
-    sender: SendRequest<Empty<Bytes>>,
+    sender: SendRequest<Full<Bytes>>,
     driver: JoinHandle<()>,
 }
 
@@ -140,13 +161,21 @@ impl Drop for Connection {
 impl Connection {
     /// Sends a request and returns the body once a successful response header arrives.
     pub(crate) async fn ask(&mut self, path: &str) -> Result<Incoming, ApiError> {
+        self.send(Request::get(path), Bytes::new()).await
+    }
+
+    async fn send(
+        &mut self,
+        request: hyper::http::request::Builder,
+        body: Bytes,
+    ) -> Result<Incoming, ApiError> {
         let broken = |error: hyper::Error| ApiError::Broken(cause(&error));
-        let request = Request::get(path)
+        let request = request
             .header(HOST, self.client.server())
             .header(AUTHORIZATION, self.client.token()?)
             .header(ACCEPT, "application/json")
             .header(USER_AGENT, concat!("weft/", env!("CARGO_PKG_VERSION")))
-            .body(Empty::new())
+            .body(Full::new(body))
             .map_err(|error| ApiError::Unreadable(error.to_string()))?;
         let asking = async {
             self.sender.ready().await?;
@@ -159,6 +188,13 @@ impl Connection {
         let status = answer.status();
         if status == StatusCode::OK {
             return Ok(answer.into_body());
+        }
+        let pause = answer
+            .headers()
+            .get(RETRY_AFTER)
+            .and_then(|seconds| seconds.to_str().ok()?.parse().ok());
+        if let (StatusCode::TOO_MANY_REQUESTS, Some(seconds)) = (status, pause) {
+            return Err(ApiError::Busy(MAX_PAUSE.min(Duration::from_secs(seconds))));
         }
         let body = Limited::new(answer.into_body(), MAX_STATUS).collect();
         let body = timeout(ANSWER, body).await.ok().and_then(Result::ok);

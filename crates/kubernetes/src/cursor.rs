@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   List(Any) ──▶ Watch ──▶ Watch ──▶ …            each from the version that was heard last
-//!                   │ the server does not have that version any more
+//!                   │ the server does not have that version any more, or the connection was lost
 //!                   ▼
 //!             List(NotBefore) ──▶ Watch
 //!                   │ it never had it, as after a restored backup
@@ -163,7 +163,15 @@ impl Cursor {
             ApiError::Refused { status, .. } => *status,
             // An event that was not understood would be missing from then on.
             ApiError::Unreadable(_) | ApiError::TooLong(_) => 500,
+            // The server may be back with a restored backup, and stays silent on a watch from a version that it has not reached.
+            ApiError::Unreachable { .. } | ApiError::Broken(_) | ApiError::Silent(_)
+                if self.next == Next::Watch =>
+            {
+                410
+            }
             ApiError::File { .. }
+            | ApiError::Algorithm
+            | ApiError::Busy(_)
             | ApiError::Unreachable { .. }
             | ApiError::Broken(_)
             | ApiError::Silent(_) => return,
@@ -213,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_goes_on_where_it_ended() {
+    fn a_watch_goes_on_where_it_ended_unless_its_connection_was_lost() {
         let mut cursor = Cursor::new("fieldSelector=a%3Db");
         assert_eq!(query(&cursor), "list fieldSelector=a%3Db&resourceVersion=0");
         assert_eq!(
@@ -234,16 +242,17 @@ mod tests {
         assert!(matches!(update, Some(Update::Gone(_))));
         let update = heard(&mut cursor, "BOOKMARK", object("9")).unwrap();
         assert!(update.is_none());
+        assert_eq!(
+            query(&cursor),
+            "watch fieldSelector=a%3Db&resourceVersion=9"
+        );
         for error in [
             ApiError::Broken(String::new()),
             ApiError::Silent(WATCH_TIMEOUT),
         ] {
             cursor.failed(&error);
         }
-        assert_eq!(
-            query(&cursor),
-            "watch fieldSelector=a%3Db&resourceVersion=9"
-        );
+        assert_eq!(query(&cursor), "list fieldSelector=a%3Db&resourceVersion=9");
     }
 
     #[test]

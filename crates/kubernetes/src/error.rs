@@ -17,6 +17,11 @@ pub enum ApiError {
         /// What is wrong with it.
         why: String,
     },
+    /// The server's certificate is signed in a way that cannot be checked.
+    #[error(
+        "the cluster's authority signs with an algorithm that weft does not have, such as P-521: it has RSA, Ed25519, P-256 and P-384"
+    )]
+    Algorithm,
     /// There is no connection.
     #[error(
         "{server} cannot be reached: {why}; is the API server up, and does kube-proxy run on this node?"
@@ -35,6 +40,9 @@ pub enum ApiError {
         /// The server's message.
         message: String,
     },
+    /// The server is overloaded, and asks for a pause.
+    #[error("the server is busy, and asks to wait {} s", .0.as_secs())]
+    Busy(Duration),
     /// The connection broke during the request.
     #[error("the connection ended: {0}")]
     Broken(String),
@@ -70,7 +78,7 @@ const fn remedy(status: u16) -> &'static str {
     match status {
         401 => "; the service account's token is not valid: was the account deleted?",
         403 => {
-            "; give the service account the verbs get, list and watch for nodes, pods, namespaces and networkpolicies"
+            "; give the service account the verbs get, list and watch for nodes, pods, namespaces and networkpolicies, and the other rights of the manifest's ClusterRole"
         }
         _ => "",
     }

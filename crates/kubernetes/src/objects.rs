@@ -11,6 +11,8 @@ use serde_json::Value;
 pub trait Object: DeserializeOwned + Send + 'static {
     /// The API path for this kind, across all namespaces.
     const PATH: &'static str;
+    /// The path of its API group, if a cluster has that only once its definitions are installed.
+    const GROUP: Option<&'static str> = None;
 
     /// The object's metadata.
     fn metadata(&self) -> &Metadata;
@@ -45,7 +47,19 @@ pub struct Metadata {
 pub struct Node {
     /// Its metadata.
     pub metadata: Metadata,
+    spec: NodeSpec,
     status: NodeStatus,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(default)]
+struct NodeSpec {
+    taints: Vec<Taint>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+struct Taint {
+    key: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
@@ -76,11 +90,37 @@ impl Node {
         !conditions.any(|condition| condition.kind == "Ready" && condition.status != "True")
     }
 
-    /// The address at which other nodes reach it: its first internal one, as in Kubernetes itself.
-    pub fn internal_ip(&self) -> Option<IpAddr> {
-        let addresses = self.status.addresses.iter();
-        let mut internal = addresses.filter(|address| address.kind == "InternalIP");
-        internal.find_map(|address| address.address.parse().ok())
+    /// Whether it has the condition `NetworkUnavailable`, which keeps pods away.
+    pub fn is_network_unavailable(&self) -> bool {
+        let mut conditions = self.status.conditions.iter();
+        conditions
+            .any(|condition| condition.kind == "NetworkUnavailable" && condition.status == "True")
+    }
+
+    /// Whether weft can run there: not on Windows, nor on a virtual kubelet.
+    pub fn can_run_weft(&self) -> bool {
+        let label = |key: &str| self.metadata.labels.get(key).map(String::as_str);
+        label("kubernetes.io/os").is_none_or(|os| os == "linux")
+            && label("type") != Some("virtual-kubelet")
+            && label("eks.amazonaws.com/compute-type") != Some("fargate")
+            && self
+                .spec
+                .taints
+                .iter()
+                .all(|taint| taint.key != "virtual-kubelet.io/provider")
+    }
+
+    /// The address at which other nodes reach it: as for Kubernetes' own components, its first internal one, or else its
+    /// first external one.
+    pub fn address(&self) -> Option<IpAddr> {
+        ["InternalIP", "ExternalIP"].into_iter().find_map(|kind| {
+            let mut of_kind = self
+                .status
+                .addresses
+                .iter()
+                .filter(|address| address.kind == kind);
+            of_kind.find_map(|address| address.address.parse().ok())
+        })
     }
 }
 
@@ -182,6 +222,20 @@ pub struct NetworkPolicy {
     pub spec: Value,
 }
 
+/// A policy for the whole cluster.
+#[derive(Debug, Clone, PartialEq, Default, Deserialize)]
+#[serde(transparent)]
+pub struct ClusterNetworkPolicy(pub NetworkPolicy);
+
+impl Object for ClusterNetworkPolicy {
+    const PATH: &'static str = "/apis/policy.networking.k8s.io/v1alpha2/clusternetworkpolicies";
+    const GROUP: Option<&'static str> = Some("/apis/policy.networking.k8s.io/v1alpha2");
+
+    fn metadata(&self) -> &Metadata {
+        &self.0.metadata
+    }
+}
+
 /// Implements [`Object`] for a type with `metadata`.
 macro_rules! object {
     ($kind:ty, $path:literal) => {
@@ -219,12 +273,38 @@ mod tests {
             at("InternalIP", "fd00::1"),
             at("InternalIP", "10.0.0.1"),
         ]);
-        assert_eq!(node(both).internal_ip(), "fd00::1".parse().ok());
-        assert_eq!(node(json!([])).internal_ip(), None);
+        assert_eq!(node(both).address(), "fd00::1".parse().ok());
         assert_eq!(
-            serde_json::from_str::<Node>("{}").unwrap().internal_ip(),
-            None
+            node(json!([at("ExternalIP", "192.0.2.1")])).address(),
+            "192.0.2.1".parse().ok()
         );
+        assert_eq!(node(json!([])).address(), None);
+        assert_eq!(serde_json::from_str::<Node>("{}").unwrap().address(), None);
+    }
+
+    #[test]
+    fn windows_nodes_and_virtual_kubelets_run_no_weft() {
+        for (node, can) in [
+            (json!({}), true),
+            (
+                json!({ "metadata": { "labels": { "kubernetes.io/os": "linux" } }, "spec": { "taints": [{ "key": "a" }] } }),
+                true,
+            ),
+            (
+                json!({ "metadata": { "labels": { "kubernetes.io/os": "windows" } } }),
+                false,
+            ),
+            (
+                json!({ "spec": { "taints": [{ "key": "virtual-kubelet.io/provider" }] } }),
+                false,
+            ),
+        ] {
+            assert_eq!(
+                Node::deserialize(&node).unwrap().can_run_weft(),
+                can,
+                "{node}"
+            );
+        }
     }
 
     #[test]

@@ -64,10 +64,15 @@ pub async fn reflect<T: Object>(
         if is_first {
             backoff = Backoff::default();
         }
+        let asked = if let ApiError::Busy(pause) = error {
+            pause
+        } else {
+            Duration::ZERO
+        };
         // Report a timeout at once: the server has already been silent for a long time.
-        if !is_first || matches!(error, ApiError::Silent(_)) {
+        if !is_first || matches!(error, ApiError::Silent(_) | ApiError::Busy(_)) {
             let _ = reflector.updates.send(Update::Fault(error)).await;
-            sleep(backoff.next(random())).await;
+            sleep(asked + backoff.next(random())).await;
         }
     }
 }
@@ -93,6 +98,12 @@ impl<T: Object> Reflector<T> {
         let watch = self.times.watch;
         let time_limit = watch - (watch / 3).mul_f64(f64::from(random()) / f64::from(u32::MAX));
         match self.cursor.question(time_limit) {
+            Question::List(_) if !is_defined::<T>(&mut connection).await? => {
+                self.tell(Update::All(Vec::new())).await;
+                self.live().await;
+                sleep(UNDEFINED_INTERVAL).await;
+                return Ok(());
+            }
             Question::List(query) => self.list(&mut connection, query).await?,
             Question::Watch(query) => self.watch(&mut connection, query, time_limit).await?,
         }
@@ -166,6 +177,21 @@ impl<T: Object> Reflector<T> {
     async fn tell(&self, update: Update<T>) {
         // The loop ends once the receiver is gone.
         let _ = self.updates.send(update).await;
+    }
+}
+
+/// How often a cluster that does not know a kind is asked again.
+const UNDEFINED_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Whether the cluster knows a kind. Its group is asked for, since a list is refused for lack of rights either way.
+async fn is_defined<T: Object>(connection: &mut Connection) -> Result<bool, ApiError> {
+    let Some(group) = T::GROUP else {
+        return Ok(true);
+    };
+    match connection.ask(group).await {
+        Ok(answer) => whole(answer, MAX_ANSWER).await.map(|_| true),
+        Err(ApiError::Refused { status: 404, .. }) => Ok(false),
+        Err(error) => Err(error),
     }
 }
 

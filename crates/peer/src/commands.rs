@@ -96,12 +96,13 @@ impl Peer {
             of_cluster
                 .find(|id| Some(id.to_string()) == canonical)
                 .map_or(missing, |id| {
+                    let kind = if id.is_of_cluster() {
+                        "clusternetworkpolicy".to_owned()
+                    } else {
+                        format!("networkpolicy -n {}", id.namespace())
+                    };
                     Failure::bad(format!("{id} is a policy of the Kubernetes API server")).hint(
-                        format!(
-                            "remove it there: `kubectl delete networkpolicy -n {} {}`",
-                            id.namespace(),
-                            id.name()
-                        ),
+                        format!("remove it there: `kubectl delete {kind} {}`", id.name()),
                     )
                 })
         })?;
@@ -411,8 +412,12 @@ impl Peer {
     ) -> Outcome<FormerLabels> {
         let former = self.relabel(container, labels, now);
         let labels = self.containers.labels(container.as_str());
+        let namespaces = self.cluster.namespaces();
         let selects = |policy: &Policy| {
-            policy.isolates() && labels.as_ref().is_none_or(|labels| policy.selects(labels))
+            policy.isolates()
+                && labels
+                    .as_ref()
+                    .is_none_or(|labels| policy.selects(labels, &namespaces))
         };
         let of_cluster = self.cluster.policies().iter().map(|one| one.policy.clone());
         let is_selected = self

@@ -192,7 +192,7 @@ impl Cluster {
         let why = match &self.view {
             // While a cloud has yet to tell the nodes' addresses, they do not find each other.
             Some(view) if view.nodes.get(&view.node) == Some(&None) => {
-                "this one has no InternalIP there yet"
+                "this one has no InternalIP or ExternalIP there yet"
             }
             Some(ClusterView {
                 nodes_unknown: Some(why),
@@ -270,8 +270,13 @@ impl Cluster {
             .policies
             .iter()
             .filter_map(|ClusterPolicy { policy, fault, .. }| {
+                let effect = if policy.id.is_of_cluster() {
+                    "such a rule accepts nothing, or denies everything"
+                } else {
+                    "it allows nothing"
+                };
                 Some(format!(
-                    "the network policy {} is not understood, so it allows nothing: {}",
+                    "the network policy {} is not understood, so {effect}: {}",
                     policy.id,
                     fault.as_ref()?
                 ))

@@ -51,17 +51,33 @@ fn addresses(text: &str) -> Vec<String> {
 
 /// Unpacks packages of a release below a folder; once, as long as the folder stays.
 pub(crate) fn unpack(suite: &str, packages: &[&str], root: &Path) -> Result<(), String> {
-    fetch(suite, &[&["download"], packages].concat(), root)
+    fetch(suite, &[&["download"], packages].concat(), None, root)
 }
 
 /// The same with all packages that these need.
 pub(crate) fn unpack_whole(suite: &str, packages: &[&str], root: &Path) -> Result<(), String> {
-    let get = ["install", "--download-only", "--no-install-recommends"];
-    fetch(suite, &[&get, packages].concat(), root)
+    fetch(suite, &[&WHOLE, packages].concat(), None, root)
 }
 
+/// The same for any architecture.
+pub(crate) fn unpack_whole_for(
+    architecture: &str,
+    suite: &str,
+    packages: &[&str],
+    root: &Path,
+) -> Result<(), String> {
+    fetch(
+        suite,
+        &[&WHOLE, packages].concat(),
+        Some(architecture),
+        root,
+    )
+}
+
+const WHOLE: [&str; 3] = ["install", "--download-only", "--no-install-recommends"];
+
 /// Unpacks what `apt-get` gets when it is asked by these words.
-fn fetch(suite: &str, get: &[&str], root: &Path) -> Result<(), String> {
+fn fetch(suite: &str, get: &[&str], architecture: Option<&str>, root: &Path) -> Result<(), String> {
     let done = root.join("complete");
     if done.exists() {
         return Ok(());
@@ -92,6 +108,12 @@ fn fetch(suite: &str, get: &[&str], root: &Path) -> Result<(), String> {
         apt.arg("-qqy").current_dir(state.join("packages"));
         for option in &options {
             apt.args(["-o", option]);
+        }
+        if let Some(architecture) = architecture {
+            apt.args(
+                ["APT::Architecture", "APT::Architectures"]
+                    .map(|key| format!("-o{key}={architecture}")),
+            );
         }
         apt.args(words);
         apt

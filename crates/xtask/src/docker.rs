@@ -22,7 +22,7 @@ pub(crate) fn test(release: Option<&str>, name: &str) -> Result<(), String> {
 }
 
 /// Docker's programs of a release, by its first number, from the Debian release that has it.
-fn docker_release(release: &str) -> Result<PathBuf, String> {
+pub(crate) fn docker_release(release: &str) -> Result<PathBuf, String> {
     let suites = DOCKER_RELEASES;
     let Some((_, suite)) = suites.iter().find(|(number, _)| *number == release) else {
         let known: Vec<_> = suites.iter().map(|(number, _)| *number).collect();

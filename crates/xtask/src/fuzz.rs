@@ -7,7 +7,7 @@ use std::fs;
 use std::process::Command;
 
 use crate::debian::finish;
-use crate::package::host;
+use crate::release::Platform;
 use crate::step::{Step, cargo};
 use crate::{failed_at, project};
 
@@ -15,7 +15,7 @@ use crate::{failed_at, project};
 pub(crate) fn fuzz(seconds: &str) -> Result<(), String> {
     let folder = project().join("tests/fuzz");
     // For a platform that is named, build scripts are built without these.
-    let host = host()?;
+    let host = Platform::host()?.target();
     let args =
         format!("build --release --locked --target {host} --manifest-path tests/fuzz/Cargo.toml");
     let build = cargo("build of the fuzzer", &args);

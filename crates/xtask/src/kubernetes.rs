@@ -1,60 +1,105 @@
 //! `cargo xtask kubernetes`: a real Kubernetes with weft as its network, see `tests/kubernetes/main.rs`.
-//!
-//! Kubernetes is built from Debian's source package, once, in a folder below the user's cache. The scripts for that and for
-//! the cluster are not part of the project: [`BED`] names their folder.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::{env, fs};
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
 
-use crate::docker::needs_docker;
+use crate::docker::{docker_release, needs_docker};
+use crate::release::{Platform, Program, image};
 use crate::step::cargo;
-use crate::{debian, engines, failed_at};
+use crate::{built, chart, conda, debian, engines, failed_at, install_packages};
 
-/// The variable that names the folder of `get.sh`, which builds Kubernetes, and `kube.sh`, which runs a cluster.
-const BED: &str = "WEFT_KUBERNETES_BED";
-
-/// Takes the steps with `name` in theirs, with an optimised program.
-pub(crate) fn test(name: &str) -> Result<(), String> {
-    let folder = bed()?;
+/// Takes the steps of a cluster that has the release's image.
+pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
+    let (mut proxy, mut is_quick, mut name) = ("iptables", false, "");
+    loop {
+        args = match args {
+            [] => break,
+            ["--proxy", mode @ ("iptables" | "nftables"), rest @ ..] => {
+                proxy = mode;
+                rest
+            }
+            ["--debug", rest @ ..] => {
+                is_quick = true;
+                rest
+            }
+            [only] if !only.starts_with('-') => {
+                name = only;
+                &[]
+            }
+            _ => {
+                return Err(format!(
+                    "`{}` is not understood: `cargo xtask` lists the options",
+                    args.join(" ")
+                ));
+            }
+        };
+    }
     needs_docker()?;
-    build(&folder)?;
-    let podman = engines::podman()?;
-    let args = format!("test --workspace --release --locked --test kubernetes -- {name}");
-    cargo("kubernetes", &args)
+    let (folder, platform) = (programs()?, Platform::host()?);
+    let test = "test --workspace --locked --test kubernetes";
+    cargo("build", test).args(["--no-run"]).run()?;
+    let program = match is_quick {
+        true => Program {
+            platform,
+            file: built("debug/weft")?,
+        },
+        false => platform.program()?,
+    };
+    let router = folder.join("weft.tar");
+    fs::copy(image::router(&program)?, &router).map_err(failed_at(&router))?;
+    image::socat(&folder.join("socat.tar"))?;
+    cargo("kubernetes", test)
+        .args(["--", name])
+        .env("PROXY", proxy)
         .env("WEFT_TEST_KUBERNETES", folder)
-        .env("WEFT_TEST_PODMAN", podman)
+        .env("WEFT_TEST_PODMAN", engines::podman()?)
         .run()
 }
 
-/// The folder in the cache that has the test bed's scripts, which are copied there the first time.
-pub(crate) fn bed() -> Result<PathBuf, String> {
-    let folder = debian::cache("kubernetes")?;
-    if folder.join("kube.sh").exists() {
-        return Ok(folder);
-    }
-    let scripts = env::var_os(BED).map(PathBuf::from).filter(|scripts| scripts.join("kube.sh").exists()).ok_or(format!(
-        "the scripts that build and run a Kubernetes cluster are not part of this repository: set {BED} to the folder of get.sh and kube.sh"
-    ))?;
-    for entry in fs::read_dir(&scripts)
-        .map_err(failed_at(&scripts))?
-        .flatten()
-    {
-        let to = folder.join(entry.file_name());
-        fs::copy(entry.path(), &to).map_err(failed_at(&to))?;
+/// The folder that `tests/kubernetes/kube.sh` works in, with all programs in `bin`.
+fn programs() -> Result<PathBuf, String> {
+    install_packages(&[
+        ("conntrack", "conntrack"),
+        ("openssl", "openssl"),
+        ("socat", "socat"),
+        ("python3", "python3"),
+    ])?;
+    let folder = debian::cache("cluster")?;
+    let kubernetes = conda::programs(
+        "kubernetes",
+        &[
+            "kubernetes-server=1.34",
+            "kubernetes-node=1.34",
+            "kubernetes-client=1.34",
+            "etcd",
+        ],
+    )?;
+    debian::unpack(
+        "bookworm",
+        &["containernetworking-plugins"],
+        &folder.join("plugins"),
+    )?;
+    // It comes with containerd 2.
+    let containerd = docker_release("28")?.join("usr/bin");
+    let own = [
+        "etcd",
+        "kube-apiserver",
+        "kube-controller-manager",
+        "kube-scheduler",
+        "kube-proxy",
+        "kubelet",
+        "kubectl",
+    ];
+    let programs = own.map(|name| kubernetes.join(name)).into_iter();
+    let programs = programs
+        .chain(["containerd", "containerd-shim-runc-v2", "ctr"].map(|name| containerd.join(name)));
+    let bin = folder.join("bin");
+    let _ = fs::remove_dir_all(&bin);
+    fs::create_dir(&bin).map_err(failed_at(&bin))?;
+    for program in programs.chain([chart::helm()?]) {
+        symlink(&program, bin.join(program.file_name().unwrap_or_default()))
+            .map_err(failed_at(&bin))?;
     }
     Ok(folder)
-}
-
-/// Builds all that a cluster needs, unless it is there.
-fn build(folder: &Path) -> Result<(), String> {
-    // The last that is made.
-    if !folder.join("img/agnhost.tar").exists() {
-        println!(
-            "== Kubernetes is built, which takes a quarter of an hour, in {}",
-            folder.display()
-        );
-        debian::finish(&mut Command::new(folder.join("get.sh")))?;
-    }
-    Ok(())
 }

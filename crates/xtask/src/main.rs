@@ -5,6 +5,8 @@
 //! lack it.
 
 mod bench;
+mod chart;
+mod conda;
 mod debian;
 mod docker;
 mod engines;
@@ -12,9 +14,9 @@ mod fuzz;
 mod iperf;
 mod kubernetes;
 mod machines;
-mod package;
 mod prometheus;
 mod release;
+mod release_check;
 mod step;
 mod suite;
 mod threads;
@@ -28,6 +30,7 @@ use std::{env, io, thread};
 
 use rustix::fs::{FlockOperation, flock};
 
+use crate::release::{Platform, package};
 use crate::step::{Step, cargo};
 
 const USAGE: &str = "\
@@ -38,10 +41,11 @@ cargo xtask test    all tests (as root: with real network namespaces)
 cargo xtask docker [--docker 20|26|28] [NAME]
                     weft with real Docker daemons, three hosts on this machine (root); only scenarios
                     with NAME in theirs, if it is given; with this machine's Docker or another release
-cargo xtask kubernetes [NAME]
+cargo xtask kubernetes [--proxy iptables|nftables] [--debug] [NAME,…]
                     a real Kubernetes cluster with weft as its network, and a Docker host beside it (root); only
-                    steps with NAME in theirs, if it is given; the first time Kubernetes is built, which takes long,
-                    by the scripts in the folder that WEFT_KUBERNETES_BED names
+                    steps with NAME in theirs, if it is given; --debug takes the unoptimised program
+cargo xtask manifest
+                    writes dist/kubernetes.yaml from the Helm chart
 cargo xtask machines [--short] [--steps N,…] [--hold] [--images] [SUITE,…]
                     README to the letter on whole machines of Debian 12, 13 and unstable, which are then
                     restarted, cut off and firewalled (root); --short takes two machines and fewer steps,
@@ -57,9 +61,13 @@ cargo xtask docker-bench
                     how much longer `docker run` takes with weft (root, some minutes)
 cargo xtask scale [--peers N,…]
                     what so many routers cost: simulated, and up to 50 of them real ones, too (root)
-cargo xtask dist    the program of the packages: static, for every distribution
-cargo xtask deb|rpm a package for Debian and Ubuntu, or for Fedora and RHEL, in target/
-cargo xtask lint    fmt, clippy, docs, deny, the scripts, the unit for systemd
+cargo xtask release [--try]
+                    programs, packages and images for x86-64 and arm64, the chart and checksums, in target/dist;
+                    --try then installs the rpm, lints the debs and runs arm64 beside x86-64 (root)
+cargo xtask dist    the program alone, for this machine: static, for every distribution
+cargo xtask deb|rpm|image
+                    that part of the release alone, for this machine
+cargo xtask lint    fmt, clippy, docs, deny, the scripts, the unit for systemd, the Helm chart
 cargo xtask msrv    whether the oldest supported compiler, that of Debian 13, accepts the program and its tests
 cargo xtask bench [--instructions] [NAME]
                     how long each step of a frame's way takes, or how many instructions, counted by valgrind; only
@@ -75,14 +83,14 @@ fn main() -> ExitCode {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match args.as_slice() {
         ["check"] => lint().and_then(|()| suite::run()),
-        ["release-check"] => release::check(),
+        ["release-check"] => release_check::check(),
         ["test"] => suite::run(),
         ["docker", "--docker", release] => docker::test(Some(release), ""),
         ["docker", "--docker", release, name] => docker::test(Some(release), name),
         ["docker"] => docker::test(None, ""),
         ["docker", name] => docker::test(None, name),
-        ["kubernetes"] => kubernetes::test(""),
-        ["kubernetes", name] => kubernetes::test(name),
+        ["kubernetes", more @ ..] => kubernetes::test(more),
+        ["manifest"] => chart::write_manifest(),
         ["machines", more @ ..] => machines::run(more),
         ["sim", more @ ..] => sim(more),
         ["chaos", more @ ..] => chaos(more),
@@ -92,9 +100,14 @@ fn main() -> ExitCode {
         ["page"] => page(),
         ["lint"] => lint(),
         ["msrv"] => msrv(),
-        ["dist"] => package::program().map(drop),
-        ["deb"] => package::deb().map(drop),
-        ["rpm"] => package::rpm(),
+        ["release"] => release::build(false),
+        ["release", "--try"] => release::build(true),
+        ["dist"] => program().map(drop),
+        ["deb"] => program().and_then(|it| package::deb(&it)).map(drop),
+        ["rpm"] => program().and_then(|it| package::rpm(&it)).map(drop),
+        ["image"] => program()
+            .and_then(|it| release::image::router(&it))
+            .map(drop),
         ["bench"] => bench::time(""),
         ["bench", "--instructions"] => bench::count(""),
         ["bench", "--instructions", name] => bench::count(name),
@@ -114,6 +127,11 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Builds the static program for this machine.
+fn program() -> Result<release::Program, String> {
+    Platform::host()?.program()
 }
 
 /// The tests of `tests/page.rs`.
@@ -212,6 +230,7 @@ fn lint() -> Result<(), String> {
     )?;
     lint_scripts()?;
     verify_unit()?;
+    chart::lint()?;
     let docs = cargo("documentation", "doc --workspace --no-deps --locked");
     docs.env("RUSTDOCFLAGS", "-D warnings").run()?;
     if !has("cargo-deny") {

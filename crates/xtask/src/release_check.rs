@@ -2,8 +2,8 @@
 
 use std::env;
 
+use crate::is_root;
 use crate::step::Step;
-use crate::{is_root, kubernetes};
 
 /// The tasks, the quick ones first.
 const TASKS: &[&str] = &[
@@ -17,9 +17,10 @@ const TASKS: &[&str] = &[
     "docker --docker 20",
     "docker --docker 26",
     "docker --docker 28",
-    "rpm",
+    "release --try",
     "machines",
-    "kubernetes",
+    "kubernetes --proxy iptables",
+    "kubernetes --proxy nftables",
 ];
 
 /// Runs all tasks, whatever comes of the first, and names those that failed.
@@ -27,8 +28,6 @@ pub(crate) fn check() -> Result<(), String> {
     if !is_root() {
         return Err("its hosts are namespaces and emulated machines: run it as root".into());
     }
-    // Otherwise a missing test bed would show only after hours.
-    kubernetes::bed()?;
     let this = env::current_exe().map_err(|e| format!("where this program is: {e}"))?;
     let failures: Vec<String> = TASKS
         .iter()

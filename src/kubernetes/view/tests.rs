@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use serde_json::json;
 use weft_kubernetes::ApiError;
 
 use super::*;

@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 use std::env;
 use std::net::{IpAddr, SocketAddr};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use weft_desired::policy::{Container, Namespaces, Packet, Verdict, compile};
 
-use self::model::{Dice, End, Pod, Policy, allows};
+use self::model::{ClusterPolicy, Dice, End, Pod, Policy, allows};
 use super::probes::PORTS;
 use super::support::{Helper, Lab, SOON, ensure, eventually, possible};
 
@@ -69,6 +69,7 @@ fn on_lan(host: usize) -> Addresses {
 struct World {
     pods: Vec<Pod>,
     policies: Vec<Policy>,
+    of_cluster: Vec<ClusterPolicy>,
 }
 
 impl World {
@@ -77,8 +78,34 @@ impl World {
         let world = Self {
             pods: (0..PODS).map(|_| dice.pod()).collect(),
             policies: (0..POLICIES).map(|_| dice.policy()).collect(),
+            of_cluster: Vec::new(),
         };
         (world, dice)
+    }
+
+    /// Adds a cluster-wide policy, or changes one once there are enough.
+    fn change_cluster(&mut self, dice: &mut Dice) {
+        match self.of_cluster.len() {
+            POLICIES => {
+                let changed = dice.below(POLICIES);
+                self.of_cluster[changed] = dice.cluster_policy(changed);
+            }
+            count => self.of_cluster.push(dice.cluster_policy(count)),
+        }
+    }
+
+    fn manifests(&self) -> impl Iterator<Item = Value> {
+        let of_namespaces = self
+            .policies
+            .iter()
+            .enumerate()
+            .map(|(n, policy)| policy.manifest(&format!("p{n}")));
+        of_namespaces.chain(
+            self.of_cluster
+                .iter()
+                .enumerate()
+                .map(|(n, policy)| policy.manifest(&format!("p{n}"))),
+        )
     }
 
     fn end(&self, n: usize, family: usize) -> End<'_> {
@@ -99,6 +126,7 @@ impl World {
                 for port in PORTS {
                     if allows(
                         &self.policies,
+                        &self.of_cluster,
                         client,
                         self.end(to, family),
                         (protocol, port),
@@ -130,9 +158,10 @@ fn targets(from: usize) -> Vec<(usize, usize, IpAddr)> {
 fn the_compiler_gives_the_verdicts_of_the_model() {
     let first = setting("WEFT_TEST_SEED", 1);
     for seed in first..first + 1000 {
-        let (world, _) = World::random(seed);
-        let manifests = world.policies.iter().map(|policy| policy.manifest("p"));
-        let policies: Vec<_> = manifests
+        let (mut world, mut dice) = World::random(seed);
+        (0..seed % 4).for_each(|_| world.change_cluster(&mut dice));
+        let policies: Vec<_> = world
+            .manifests()
             .map(|manifest| weft_desired::policy::Policy::new(manifest).unwrap())
             .collect();
         let container = |(n, pod): (usize, &Pod)| Container {
@@ -153,7 +182,13 @@ fn the_compiler_gives_the_verdicts_of_the_model() {
                 };
                 assert_eq!(
                     verdicts.judge(&packet) == Verdict::Allowed,
-                    allows(&world.policies, from, to, (protocol, port)),
+                    allows(
+                        &world.policies,
+                        &world.of_cluster,
+                        from,
+                        to,
+                        (protocol, port)
+                    ),
                     "seed {seed}: {packet:?} in {world:?}"
                 );
             }
@@ -192,10 +227,11 @@ fn the_kernel_gives_the_verdicts_of_the_model() {
         let namespace = world.policies[changed].namespace;
         world.policies[changed] = dice.policy();
         world.policies[changed].namespace = namespace;
-        let policies = world.policies.iter().enumerate();
-        let items: Vec<_> = policies
-            .map(|(n, p)| p.manifest(&format!("p{n}")))
-            .collect();
+        // The first steps are without them.
+        if step >= 4 {
+            world.change_cluster(&mut dice);
+        }
+        let items: Vec<_> = world.manifests().collect();
         let list = json!({ "apiVersion": "v1", "kind": "List", "items": items });
         sh(&lab, &host, &format!("echo '{list}' | weft policy apply -"));
         let changed = dice.below(PODS);

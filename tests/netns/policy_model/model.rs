@@ -1,6 +1,8 @@
 //! Network policies as the Kubernetes API describes them, as plainly as possible, and random ones. Nothing here uses
 //! weft's code.
 
+mod cluster;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -8,6 +10,8 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
+pub(super) use self::cluster::ClusterPolicy;
+use self::cluster::{ADMIN, BASELINE, verdict};
 use crate::probes::PORTS;
 
 type Labels = BTreeMap<&'static str, &'static str>;
@@ -83,7 +87,13 @@ const INGRESS: usize = 0;
 const EGRESS: usize = 1;
 
 /// Whether `from` may open a connection to a port of `to`.
-pub(super) fn allows(policies: &[Policy], from: End, to: End, port: (&str, u16)) -> bool {
+pub(super) fn allows(
+    policies: &[Policy],
+    of_cluster: &[ClusterPolicy],
+    from: End,
+    to: End,
+    port: (&str, u16),
+) -> bool {
     let side = |direction: usize, own: End, other: End| {
         let Some(pod) = own.pod else {
             return true;
@@ -97,7 +107,16 @@ pub(super) fn allows(policies: &[Policy], from: End, to: End, port: (&str, u16))
             let mut rules = policy.rules[direction].iter();
             rules.any(|rule| rule.has_peer(policy.namespace, other) && rule.has_port(to, port))
         };
-        isolating.is_empty() || isolating.iter().any(allows)
+        let of_tier = |tier| {
+            verdict(of_cluster, tier, pod, direction, |rule| {
+                rule.has_peer("", other) && rule.has_port(to, port)
+            })
+        };
+        let of_namespace = (!isolating.is_empty()).then(|| isolating.iter().any(allows));
+        of_tier(ADMIN)
+            .or(of_namespace)
+            .or_else(|| of_tier(BASELINE))
+            .unwrap_or(true)
     };
     side(EGRESS, from, to) && side(INGRESS, to, from)
 }

@@ -15,6 +15,11 @@ pub struct KubernetesArgs {
     /// KUBERNETES_SERVICE_PORT to where the API server is.
     #[arg(long, env = "WEFT_KUBERNETES", value_parser = FalseyValueParser::new())]
     pub kubernetes: bool,
+    /// Take the range that kube-proxy or kubeadm have for pods, if they have one, in place of WEFT_IPALLOC_RANGE
+    ///
+    /// Without the API server, the first launch waits, and later ones keep the last range.
+    #[arg(long, env = "WEFT_KUBERNETES_RANGE", requires = "kubernetes", value_parser = FalseyValueParser::new())]
+    pub kubernetes_range: bool,
     /// What the cluster calls this node [default: the host name]
     #[arg(long, env = "WEFT_KUBERNETES_NODE", value_name = "NAME")]
     pub kubernetes_node: Option<String>,

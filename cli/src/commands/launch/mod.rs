@@ -348,6 +348,9 @@ pub struct HostArgs {
         default_value = "127.0.0.1:6782"
     )]
     pub status_addr: OrOff<StatusAddress>,
+    /// Show other machines only the metrics and the health checks at that address
+    #[arg(long, env = "WEFT_STATUS_PRIVATE", value_parser = FalseyValueParser::new())]
+    pub status_private: bool,
     /// Start no network plugin for Docker
     ///
     /// Where there is Docker, `weft plugin` is started, which makes Docker's network `weft` and goes on

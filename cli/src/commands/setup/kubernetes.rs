@@ -3,22 +3,26 @@
 //! First the host gets its address on the network, since it is the pods' gateway and the API server reaches pods
 //! through it. Then the plugin is installed, and last the network, which makes the node ready.
 
+mod rotation;
+
 use std::env;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use clap::Args;
+use clap::{Args, Command, FromArgMatches};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use weft_api::{CallError, ContainerId};
 use weft_engines::attach::expose::{Masquerade, expose};
 use weft_engines::cni::setup;
 use weft_kubernetes::{Account, ApiError, Client};
 
+use self::rotation::Rotation;
 use super::NOT_SET_UP;
 use crate::caller::{Caller, Done, call};
 use crate::commands::attach::patiently;
+use crate::commands::reset::{ResetArgs, reset};
 
 /// Arguments of `setup kubernetes`.
 #[derive(Debug, Clone, Args)]
@@ -29,6 +33,12 @@ pub struct SetupKubernetesArgs {
     /// Stay and put back what is removed; when ended by a signal, take the network away if weft was removed from the cluster
     #[arg(long, conflicts_with = "undo")]
     pub stay: bool,
+    /// With --stay: when weft is removed from the cluster, remove all that it made on this node, as `weft reset` does
+    #[arg(long, requires = "stay")]
+    pub reset: bool,
+    /// With --stay: when the password in this file changes, give it to all hosts, and then remove the older ones
+    #[arg(long, value_name = "FILE", requires = "stay")]
+    pub follow_password: Option<PathBuf>,
     /// Change nothing, and fail unless plugin and network are in place
     #[arg(long, conflicts_with_all = ["undo", "stay"])]
     pub check: bool,
@@ -71,6 +81,14 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done
         setup::leave_node(&args.conf_dir).context(NOT_SET_UP)?;
         let note = "weft was removed from the cluster: this node waits for another network";
         caller.output.note(note);
+        if args.reset {
+            setup::remove(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
+            // All nodes leave at once, so none is left to take this one's addresses.
+            let forced = ResetArgs::augment_args(Command::new("reset"))
+                .try_get_matches_from(["reset", "--force"])?;
+            let notes = reset(&caller.client, &ResetArgs::from_arg_matches(&forced)?).await?;
+            caller.explain(&notes);
+        }
     }
     Ok(())
 }
@@ -81,8 +99,12 @@ async fn keep_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
     if !args.stay {
         return Ok(());
     }
+    let mut rotation = args.follow_password.clone().map(Rotation::new);
     loop {
         sleep(RETRY).await;
+        if let Some(rotation) = &mut rotation {
+            rotation.advance(caller).await;
+        }
         if !setup::is_on_node(&args.bin_dir, &args.conf_dir) {
             make_node(caller, args).await?;
         }
@@ -98,12 +120,6 @@ async fn make_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
         "{program} and {network} are in place: pods of this node are on weft's network"
     ));
     caller.explain(&setup::notes(conf));
-    if !setup::has_portmap(bin) {
-        caller.output.note(&format!(
-            "pods with a hostPort do not get it: there is no plugin `portmap` in {}; Debian's package containernetworking-plugins has it",
-            bin.display()
-        ));
-    }
     Ok(())
 }
 
@@ -133,29 +149,36 @@ async fn expose_gateway(caller: &mut Caller) -> Done {
     }
 }
 
-/// Whether weft has been removed from the cluster: unlike an upgrade, `kubectl delete -f` revokes the service account's
-/// permissions before it stops the pods.
+/// Whether weft has been removed from the cluster: unlike an upgrade, that leaves no router, and revokes the service
+/// account's rights. Helm revokes them a moment after it has stopped the pods.
 async fn is_removed(account: &Path, router: &weft_api::Client) -> bool {
     let variable = |name: &str| env::var(name).ok();
-    let Ok(account) = Account::new(account, variable) else {
+    let Ok(client) = Account::new(account, variable).map(Client::new) else {
         return false;
     };
-    let nodes = Client::new(account)
-        .get::<serde_json::Value>("/api/v1/nodes?limit=1")
-        .await;
-    match nodes {
-        Err(ApiError::Refused { status: 403, .. }) => true,
-        // The token also ends with a pod that is deleted by force, which has a successor.
-        Err(ApiError::Refused { status: 401, .. }) => {
-            sleep(SUCCESSOR_TIMEOUT).await;
-            router.network().await.is_err()
+    let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
+    loop {
+        // This pod's own router has stopped by then.
+        sleep(STOP_TIME).await;
+        let has_router = router.network().await.is_ok();
+        let is_late = Instant::now() >= deadline;
+        match client
+            .get::<serde_json::Value>("/api/v1/nodes?limit=1")
+            .await
+        {
+            Err(ApiError::Refused { status: 403, .. }) if !has_router => return true,
+            // The token also ends with a pod that is deleted by force, which has a successor.
+            Err(ApiError::Refused { status: 401, .. }) if is_late => return !has_router,
+            Ok(_) if has_router => return false,
+            Ok(_) | Err(_) if is_late => return false,
+            Ok(_) | Err(_) => {}
         }
-        Ok(_) | Err(_) => false,
     }
 }
 
 /// How long the next pod may take to start its router: less than Kubernetes gives this one to end.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(15);
+const STOP_TIME: Duration = Duration::from_secs(2);
 /// How often the router is tried while it is not running, and the files are looked for.
 const RETRY: Duration = Duration::from_millis(500);
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use weft_api::policy::PORTS_LABEL;
 
-use crate::policy::manifest::{Peer, Policy, Protocol};
+use crate::policy::manifest::{Action, Peer, Policy, Protocol};
 use crate::policy::selector::{Labels, Selector, namespace};
 
 /// The label that every namespace has, with its name.
@@ -43,6 +43,8 @@ pub(crate) fn named_port(labels: &Labels, wanted: &str, protocol: Protocol) -> O
 pub(crate) struct PeerSelector {
     scope: Scope,
     pods: Option<Selector>,
+    /// Whether it has a container whose host has not said yet that it lacks a label.
+    has_doubtful: bool,
 }
 
 /// The namespaces in which a peer's containers are.
@@ -53,8 +55,8 @@ enum Scope {
 }
 
 impl PeerSelector {
-    /// That of a policy's peer which is not an `ipBlock`.
-    pub(crate) fn new(policy: &Policy, peer: &Peer) -> Self {
+    /// That of a policy's peer which is not an `ipBlock`, in a rule with this action.
+    pub(crate) fn new(policy: &Policy, peer: &Peer, action: Action) -> Self {
         let scope = match &peer.namespace_selector {
             Some(selector) => Scope::Selected(selector.clone()),
             None => Scope::Named(policy.id.namespace().to_owned()),
@@ -62,6 +64,7 @@ impl PeerSelector {
         Self {
             scope,
             pods: peer.pod_selector.clone(),
+            has_doubtful: action == Action::Deny,
         }
     }
 
@@ -81,9 +84,12 @@ impl PeerSelector {
             }),
         };
         is_in_scope
-            && self
-                .pods
-                .as_ref()
-                .is_none_or(|pods| pods.surely_matches(labels))
+            && self.pods.as_ref().is_none_or(|pods| {
+                if self.has_doubtful {
+                    pods.matches(labels)
+                } else {
+                    pods.surely_matches(labels)
+                }
+            })
     }
 }

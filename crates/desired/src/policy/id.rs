@@ -34,6 +34,22 @@ impl PolicyId {
         }
     }
 
+    /// The id of a cluster-wide policy: `_cluster/NAME`.
+    ///
+    /// # Errors
+    /// The name is invalid.
+    pub fn of_cluster(name: &str) -> Result<Self, NameError> {
+        Ok(Self {
+            namespace: CLUSTER.to_owned(),
+            ..Self::new(DEFAULT_NAMESPACE, name)?
+        })
+    }
+
+    /// Whether it is a cluster-wide policy's.
+    pub fn is_of_cluster(&self) -> bool {
+        self.namespace == CLUSTER
+    }
+
     /// Whether this is the id under which release 0.2.0 publishes the selector of a dry run.
     pub fn is_trial(&self) -> bool {
         self.name == TRIAL
@@ -55,8 +71,10 @@ impl FromStr for PolicyId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (namespace, name) = text.split_once('/').unwrap_or((DEFAULT_NAMESPACE, text));
-        Self::new(namespace, name)
+        match text.split_once('/').unwrap_or((DEFAULT_NAMESPACE, text)) {
+            (CLUSTER, name) => Self::of_cluster(name),
+            (namespace, name) => Self::new(namespace, name),
+        }
     }
 }
 
@@ -74,6 +92,8 @@ fn is_name(text: &str) -> bool {
         && !text.ends_with(['-', '.'])
 }
 
+/// Stands in the place of a namespace, none of which can have this name.
+const CLUSTER: &str = "_cluster";
 /// The name of a dry-run policy, which only tests its selector.
 const TRIAL: &str = "dry-run";
 /// Maximum length of a name, in bytes.

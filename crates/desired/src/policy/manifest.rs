@@ -1,5 +1,6 @@
-//! A policy as users write it: a manifest of kind `NetworkPolicy`.
+//! A policy as users write it: a manifest of kind `NetworkPolicy`, or one for the whole `cluster`.
 
+mod cluster;
 mod read;
 
 use std::collections::BTreeSet;
@@ -9,6 +10,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use weft_api::Cidr;
 
+use self::cluster::ClusterSpec;
+use crate::policy::container::{Namespaces, PeerSelector};
 use crate::policy::field::{Field, ManifestError, Origin};
 use crate::policy::id::PolicyId;
 use crate::policy::selector::{Labels, Selector, namespace};
@@ -18,7 +21,41 @@ use crate::policy::selector::{Labels, Selector, namespace};
 pub struct Policy {
     /// Its namespace and name.
     pub id: PolicyId,
-    pub(crate) spec: Spec,
+    body: Body,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Body {
+    Namespace(Spec),
+    Cluster(Box<ClusterSpec>),
+}
+
+/// The policies that are asked together, in the order in which they are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tier {
+    /// Cluster-wide policies that no namespace can override.
+    Admin,
+    /// Those of namespaces. If any selects a container, nothing after them is asked.
+    Namespace,
+    /// Cluster-wide policies for the other containers.
+    Baseline,
+}
+
+/// What a rule does with the traffic that it matches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Action {
+    Accept,
+    Deny,
+    /// Leaves it to the next tier.
+    Pass,
+}
+
+/// A rule of either kind of policy. An empty list means all.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PolicyRule<'a> {
+    pub(crate) action: Action,
+    pub(crate) peers: &'a [Peer],
+    pub(crate) ports: &'a [Port],
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -158,57 +195,128 @@ impl Policy {
     /// isolates the selected containers, as far as they can be determined, and allows nothing.
     pub fn closed(id: PolicyId, spec: &serde_json::Value) -> Self {
         let spec = Field::root(spec, Origin::Written);
+        if id.is_of_cluster() {
+            let body = Body::Cluster(Box::new(ClusterSpec::closed(&spec)));
+            return Self { id, body };
+        }
         let selector = Selector::read(&spec.get("podSelector"));
         let types = read::directions(&spec.get("policyTypes")).ok();
         let types = types.filter(|types| !types.is_empty());
         let types = types.unwrap_or_else(|| Direction::ALL.to_vec());
         let spec = Spec::without_rules(selector.unwrap_or_default(), types);
-        Self { id, spec }
+        Self {
+            id,
+            body: Body::Namespace(spec),
+        }
     }
 
     /// The manifest, as [`Policy::new`] takes it.
     pub fn to_json(&self) -> Value {
-        json!({
-            "apiVersion": VERSION,
-            "kind": KIND,
-            "metadata": { "name": self.id.name(), "namespace": self.id.namespace() },
-            "spec": self.spec,
-        })
+        let (name, namespace) = (self.id.name(), self.id.namespace());
+        match &self.body {
+            Body::Namespace(spec) => json!({
+                "apiVersion": VERSION, "kind": KIND, "metadata": { "name": name, "namespace": namespace }, "spec": spec,
+            }),
+            Body::Cluster(spec) => json!({
+                "apiVersion": cluster::VERSION, "kind": cluster::KIND, "metadata": { "name": name }, "spec": spec.written,
+            }),
+        }
     }
 
     /// The directions that have a list of rules but are not isolated, so that all their traffic passes.
     pub fn ignored_rules(&self) -> impl Iterator<Item = Direction> {
-        let written = [self.spec.ingress.is_some(), self.spec.egress.is_some()];
+        let written = match &self.body {
+            Body::Namespace(spec) => [spec.ingress.is_some(), spec.egress.is_some()],
+            Body::Cluster(_) => [false; 2],
+        };
         let directions = Direction::ALL.into_iter().zip(written);
-        directions.filter_map(|(way, written)| (written && !self.spec.isolates(way)).then_some(way))
+        directions.filter_map(|(way, written)| (written && !self.restricts(way)).then_some(way))
     }
 
-    /// Whether it isolates the containers that it selects, in any direction.
+    /// Whether it has a say in the traffic of the containers that it selects, in any direction.
     pub fn isolates(&self) -> bool {
-        Direction::ALL.iter().any(|way| self.spec.isolates(*way))
+        Direction::ALL.iter().any(|way| self.restricts(*way))
     }
 
-    /// Whether it isolates the containers that it selects in this direction.
+    /// Whether it has a say in the traffic of the containers that it selects in this direction.
     pub fn restricts(&self, direction: Direction) -> bool {
-        self.spec.isolates(direction)
+        match &self.body {
+            Body::Namespace(spec) => spec.isolates(direction),
+            Body::Cluster(spec) => !spec.rules(direction).is_empty(),
+        }
+    }
+
+    /// Whether it isolates a container whose labels are unknown. Such a one is in no rule that denies, so a cluster-wide
+    /// policy keeps it from everything.
+    pub(crate) fn restricts_unlabelled(&self, direction: Direction) -> bool {
+        self.restricts(direction) || self.id.is_of_cluster() && self.isolates()
     }
 
     /// Whether it selects a container with these labels.
-    pub fn selects(&self, labels: &Labels) -> bool {
-        self.id.namespace() == namespace(labels) && self.spec.pod_selector.matches(labels)
+    pub fn selects(&self, labels: &Labels, namespaces: &Namespaces) -> bool {
+        match &self.body {
+            Body::Namespace(spec) => {
+                self.id.namespace() == namespace(labels) && spec.pod_selector.matches(labels)
+            }
+            Body::Cluster(spec) => {
+                PeerSelector::new(self, &spec.subject, Action::Deny).selects(labels, namespaces)
+            }
+        }
+    }
+
+    /// Its tier, and its priority there: the lowest is asked first.
+    pub(crate) fn rank(&self) -> (Tier, u64) {
+        match &self.body {
+            Body::Namespace(_) => (Tier::Namespace, 0),
+            Body::Cluster(spec) => (spec.tier, spec.priority),
+        }
+    }
+
+    /// Its rules for a direction, in their order.
+    pub(crate) fn rules(&self, direction: Direction) -> Vec<PolicyRule<'_>> {
+        let rule = |action, peers, ports| PolicyRule {
+            action,
+            peers,
+            ports,
+        };
+        match (&self.body, direction) {
+            (Body::Namespace(spec), Direction::Ingress) => spec
+                .ingress
+                .iter()
+                .flatten()
+                .map(|it| rule(Action::Accept, &it.from, &it.ports))
+                .collect(),
+            (Body::Namespace(spec), Direction::Egress) => spec
+                .egress
+                .iter()
+                .flatten()
+                .map(|it| rule(Action::Accept, &it.to, &it.ports))
+                .collect(),
+            (Body::Cluster(spec), _) => spec
+                .rules(direction)
+                .iter()
+                .map(|it| rule(it.action, &it.peers, &it.ports))
+                .collect(),
+        }
     }
 
     /// Collects the container label keys that it refers to.
     pub(crate) fn label_keys<'a>(&'a self, into: &mut BTreeSet<&'a str>) {
-        self.spec.pod_selector.keys(into);
-        self.peer_selectors()
+        let own = match &self.body {
+            Body::Namespace(spec) => Some(&spec.pod_selector),
+            Body::Cluster(spec) => spec.subject.pod_selector.as_ref(),
+        };
+        own.into_iter()
+            .chain(self.peer_selectors())
             .for_each(|selector| selector.keys(into));
     }
 
     /// The selectors by which its rules choose containers.
     pub(crate) fn peer_selectors(&self) -> impl Iterator<Item = &Selector> {
-        let peers = self.spec.all_rules().flat_map(|(peers, _)| peers);
-        peers.filter_map(|peer| peer.pod_selector.as_ref())
+        let rules = Direction::ALL.into_iter().flat_map(|way| self.rules(way));
+        rules
+            .flat_map(|rule| rule.peers)
+            .filter_map(|peer| peer.pod_selector.as_ref())
     }
 }
 
@@ -231,27 +339,6 @@ impl Spec {
                 self.egress.as_ref().is_some_and(|rules| !rules.is_empty())
             }
         }
-    }
-
-    /// The peers and ports that each rule allows; an empty list means all.
-    pub(crate) fn rules(&self, direction: Direction) -> Vec<(&[Peer], &[Port])> {
-        match direction {
-            Direction::Ingress => {
-                let rules = self.ingress.iter().flatten();
-                rules
-                    .map(|rule| (&rule.from[..], &rule.ports[..]))
-                    .collect()
-            }
-            Direction::Egress => {
-                let rules = self.egress.iter().flatten();
-                rules.map(|rule| (&rule.to[..], &rule.ports[..])).collect()
-            }
-        }
-    }
-
-    fn all_rules(&self) -> impl Iterator<Item = (&[Peer], &[Port])> {
-        let rules = |direction| self.rules(direction);
-        Direction::ALL.into_iter().flat_map(rules)
     }
 }
 
@@ -305,12 +392,21 @@ mod tests {
         };
         let spec = json!({ "podSelector": { "matchLabels": { "role": "db" } }, "policyTypes": ["Ingress"], "ingress": [{ "until": 5 }] });
         let closed = Policy::closed(id(), &spec);
-        assert!(closed.selects(&labels("db")) && !closed.selects(&labels("web")));
-        let isolates = |policy: &Policy| Direction::ALL.map(|way| policy.spec.isolates(way));
+        assert!(
+            closed.selects(&labels("db"), &Namespaces::new())
+                && !closed.selects(&labels("web"), &Namespaces::new())
+        );
+        let isolates = |policy: &Policy| Direction::ALL.map(|way| policy.restricts(way));
         assert_eq!(isolates(&closed), [true, false]);
-        assert!(closed.spec.all_rules().next().is_none());
+        assert!(
+            Direction::ALL
+                .iter()
+                .all(|way| closed.rules(*way).is_empty())
+        );
         let closed = Policy::closed(id(), &json!({ "podSelector": 5 }));
-        assert!(closed.selects(&labels("web")) && isolates(&closed) == [true, true]);
+        assert!(
+            closed.selects(&labels("web"), &Namespaces::new()) && isolates(&closed) == [true, true]
+        );
         let closed = Policy::closed(id(), &json!({ "policyTypes": [], "until": 5 }));
         assert_eq!(isolates(&closed), [true, true]);
     }
@@ -372,8 +468,11 @@ mod tests {
         let spec = json!({ "podSelector": selector, "policyTypes": [] });
         let trial =
             Policy::stored(&json!({ "metadata": { "name": "dry-run" }, "spec": spec })).unwrap();
-        assert!(trial.selects(&Labels::from([("a".to_owned(), "1".to_owned())])));
-        assert!(!trial.selects(&Labels::new()) && !trial.isolates());
+        assert!(trial.selects(
+            &Labels::from([("a".to_owned(), "1".to_owned())]),
+            &Namespaces::new()
+        ));
+        assert!(!trial.selects(&Labels::new(), &Namespaces::new()) && !trial.isolates());
     }
 
     #[test]
@@ -422,7 +521,7 @@ mod tests {
             ),
         ] {
             let policy = with_spec(spec.clone()).unwrap();
-            let isolates = Direction::ALL.map(|direction| policy.spec.isolates(direction));
+            let isolates = Direction::ALL.map(|direction| policy.restricts(direction));
             assert_eq!(isolates, [ingress, egress], "{spec}");
         }
     }

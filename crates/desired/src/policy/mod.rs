@@ -9,6 +9,9 @@
 //! isolated in that direction: only traffic allowed by one of its policies passes. Each host filters in the kernel at
 //! its own containers' ports, so both the sender's and the receiver's policies must allow a connection.
 //!
+//! A `ClusterNetworkPolicy` has ordered rules that accept, deny or pass on. Those of the tier `Admin` are asked before
+//! the policies of namespaces, and those of `Baseline` after them, for containers that they do not isolate.
+//!
 //! Nothing here does I/O or reads a clock. Start with [`Policy`], then [`Verdicts`], which says what it means, and [`Builder`].
 
 mod admission;

@@ -4,7 +4,9 @@ use std::net::IpAddr;
 
 use crate::policy::container::{Container, Namespaces, PeerSelector, named_port};
 use crate::policy::id::PolicyId;
-use crate::policy::manifest::{Direction, IpBlock, Number, Peer, Policy, Port, Protocol};
+use crate::policy::manifest::{
+    Action, Direction, IpBlock, Number, Peer, Policy, PolicyRule, Port, Protocol, Tier,
+};
 use crate::policy::selector::Labels;
 
 /// Policies, and the containers that they are about.
@@ -40,7 +42,7 @@ pub enum Verdict {
 pub struct Denied {
     /// Whether the receiver or the sender is isolated.
     pub direction: Direction,
-    /// The policies that isolate it, none of which allows this; none while its labels are not known.
+    /// The cluster-wide policy that denies this, or those that isolate the container, none of which allows it; none while its labels are not known.
     pub policies: Vec<PolicyId>,
 }
 
@@ -50,8 +52,15 @@ pub fn compile<'a>(
     containers: &[Container],
     namespaces: &Namespaces,
 ) -> Verdicts {
+    let mut policies: Vec<Policy> = policies.into_iter().cloned().collect();
+    policies.sort_by_cached_key(|policy| {
+        (
+            policy.rank(),
+            policy.id.is_of_cluster().then(|| policy.id.clone()),
+        )
+    });
     Verdicts {
-        policies: policies.into_iter().cloned().collect(),
+        policies,
         containers: containers.to_vec(),
         namespaces: namespaces.clone(),
     }
@@ -87,16 +96,16 @@ impl Verdicts {
 
     /// Why a container at one end denies a connection, if it does.
     fn denial(&self, own: &Container, direction: Direction, packet: &Packet) -> Option<Denied> {
-        let mut isolating = self
-            .policies
-            .iter()
-            .filter(|policy| policy.restricts(direction));
         let denied = |policies| Denied {
             direction,
             policies,
         };
         let Some(labels) = &own.labels else {
-            return isolating.next().map(|_| denied(Vec::new()));
+            let is_isolated = self
+                .policies
+                .iter()
+                .any(|policy| policy.restricts_unlabelled(direction));
+            return is_isolated.then(|| denied(Vec::new()));
         };
         let addr = match direction {
             Direction::Ingress => packet.from,
@@ -111,28 +120,51 @@ impl Verdicts {
             Direction::Ingress => &[labels][..],
             Direction::Egress => &others,
         };
-        let mut policies = Vec::new();
-        for policy in isolating.filter(|policy| policy.selects(labels)) {
-            let has_peer = |peer: &Peer| match &peer.ip_block {
-                Some(block) => is_in_block(addr, block),
-                None => {
-                    let selector = PeerSelector::new(policy, peer);
-                    others
-                        .iter()
-                        .any(|other| selector.selects(other, &self.namespaces))
+        // What the first rule of a policy that matches does.
+        let action = |policy: &Policy| {
+            let matches = |rule: &PolicyRule<'_>| {
+                let has_peer = |peer: &Peer| match &peer.ip_block {
+                    Some(block) => is_in_block(addr, block),
+                    None => {
+                        let selector = PeerSelector::new(policy, peer, rule.action);
+                        others
+                            .iter()
+                            .any(|other| selector.selects(other, &self.namespaces))
+                    }
+                };
+                (rule.peers.is_empty() || rule.peers.iter().any(has_peer))
+                    && (rule.ports.is_empty()
+                        || rule
+                            .ports
+                            .iter()
+                            .any(|port| is_to_port(packet, port, listeners)))
+            };
+            policy
+                .rules(direction)
+                .into_iter()
+                .find(matches)
+                .map(|rule| rule.action)
+        };
+        let selects = |policy: &&Policy| {
+            policy.restricts(direction) && policy.selects(labels, &self.namespaces)
+        };
+        let selecting: Vec<&Policy> = self.policies.iter().filter(selects).collect();
+        for tier in selecting.chunk_by(|one, next| one.rank().0 == next.rank().0) {
+            match tier
+                .iter()
+                .find_map(|policy| Some((policy, action(policy)?)))
+            {
+                Some((_, Action::Accept)) => return None,
+                Some((policy, Action::Deny)) => return Some(denied(vec![policy.id.clone()])),
+                None if tier.iter().any(|policy| policy.rank().0 == Tier::Namespace) => {
+                    return Some(denied(
+                        tier.iter().map(|policy| policy.id.clone()).collect(),
+                    ));
                 }
-            };
-            let has_port = |port: &Port| is_to_port(packet, port, listeners);
-            let allows = |(peers, ports): (&[Peer], &[Port])| {
-                (peers.is_empty() || peers.iter().any(has_peer))
-                    && (ports.is_empty() || ports.iter().any(has_port))
-            };
-            if policy.spec.rules(direction).into_iter().any(allows) {
-                return None;
+                Some((_, Action::Pass)) | None => {}
             }
-            policies.push(policy.id.clone());
         }
-        (!policies.is_empty()).then(|| denied(policies))
+        None
     }
 }
 

@@ -10,7 +10,7 @@ use weft_api::policy::MAX_LABEL;
 use weft_api::types::Network;
 use weft_api::{Cidr, Client};
 use weft_linux::attach::inspect;
-use weft_linux::attach::tuning::{RouteOptions, tune};
+use weft_linux::attach::tuning::{RouteOptions, Tuning, tune};
 use weft_linux::netns::NetNs;
 use weft_wire::NetworkKey;
 
@@ -80,7 +80,13 @@ pub(super) async fn add(
         let interface = attachment
             .make(plain.into_iter().map(|(dst, gw, _)| (dst, gw)).collect())
             .await?;
-        tune(&ns, &call.ifname, config.mtu, tuned)
+        let tuning = Tuning {
+            mtu: config.mtu,
+            ingress_rate: config.ingress_rate,
+            egress_rate: config.egress_rate,
+            routes: tuned,
+        };
+        tune(&ns, &call.ifname, &interface.host_ifname, tuning)
             .await
             .map_err(Failure::attaching)?;
         if !config.ports.is_empty() {

@@ -54,6 +54,9 @@ pub(super) struct Config {
     pub(super) mac: Option<String>,
     pub(super) aliases: Vec<String>,
     pub(super) ports: Vec<PortMapping>,
+    /// Limits in bits per second.
+    pub(super) ingress_rate: Option<u64>,
+    pub(super) egress_rate: Option<u64>,
     /// What plugins before this one made.
     pub(super) prev_result: Option<Value>,
     /// The keys that are left over.
@@ -95,6 +98,16 @@ pub(super) struct Dns {
 struct Label {
     key: String,
     value: String,
+}
+
+/// The limits of a container. Kubernetes asks for bursts without a limit, so they are left to weft.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Bandwidth {
+    #[serde(default, alias = "IngressRate")]
+    ingress_rate: u64,
+    #[serde(default, alias = "EgressRate")]
+    egress_rate: u64,
 }
 
 /// A published port. containerd begins its keys with capitals; `range` is podman's.
@@ -159,6 +172,8 @@ impl Config {
             mac: None,
             aliases: Vec::new(),
             ports: Vec::new(),
+            ingress_rate: None,
+            egress_rate: None,
             prev_result: keys.take("prevResult"),
             not_obeyed: Vec::new(),
         };
@@ -240,6 +255,14 @@ impl Config {
             .extend(aliases.or_else(|| keys.take("aliases")).unwrap_or_default());
         for Label { key, value } in keys.take::<Vec<_>>("labels").unwrap_or_default() {
             self.labels.entry(key).or_insert(value);
+        }
+        if let Some(Bandwidth {
+            ingress_rate,
+            egress_rate,
+        }) = keys.take("bandwidth")
+        {
+            [self.ingress_rate, self.egress_rate] =
+                [ingress_rate, egress_rate].map(|rate| (rate > 0).then_some(rate));
         }
         // Kubernetes lists the ports that are not published too.
         let ports = keys
@@ -375,7 +398,7 @@ pub(super) mod tests {
     fn keys_that_are_unknown_or_of_another_form_are_named() {
         let read = config(json!({
             "netwrok": "blue", "mtu": "1300", "promiscMode": false, "isGateway": true, "isDefaultGateway": true,
-            "hairpinMode": true, "args": { "other": 1 }, "runtimeConfig": { "bandwidth": { "egressRate": 1 } },
+            "hairpinMode": true, "args": { "other": 1 }, "runtimeConfig": { "cgroupPath": "/a" },
             "ipam": {
                 "ranges": [[{ "subnet": "10.50.0.0/24", "gateway": "10.50.0.1" }]],
                 "routes": [{ "dst": "10.9.0.0/16", "scope": 253, "table": 7 }],
@@ -387,7 +410,7 @@ pub(super) mod tests {
             "ipam.ranges.gateway",
             "ipam.routes.scope",
             "ipam.rangeStart",
-            "runtimeConfig.bandwidth",
+            "runtimeConfig.cgroupPath",
             "mtu",
             "netwrok",
         ];

@@ -59,7 +59,7 @@ pub fn is_on_node(bin: &Path, conf: &Path) -> bool {
 }
 
 /// Whether the `portmap` plugin, which provides host ports, is installed.
-pub fn has_portmap(bin: &Path) -> bool {
+fn has_portmap(bin: &Path) -> bool {
     [bin, Path::new(DEBIAN_BIN_DIR)]
         .into_iter()
         .any(|dir| dir.join("portmap").exists())
@@ -221,7 +221,13 @@ fn configuration(has_portmap: bool, kind: Kind) -> Value {
     match kind {
         Kind::Host => weft["capabilities"]["portMappings"] = json!(true),
         Kind::HostWithPortmap => {}
-        Kind::Node | Kind::NodeWithoutStatus => weft["services"] = json!(true),
+        Kind::Node => {
+            weft["services"] = json!(true);
+            weft["capabilities"]["bandwidth"] = json!(true);
+            // `portmap` keeps them where it is, since only it removes its rules for the pods that are running.
+            weft["capabilities"]["portMappings"] = json!(!has_portmap);
+        }
+        Kind::NodeWithoutStatus => weft["services"] = json!(true),
     }
     let portmap = json!({
         "type": if kind == Kind::Node { portmap::NAME } else { "portmap" },

@@ -23,26 +23,42 @@ pub struct RouteOptions {
     pub advmss: Option<u32>,
 }
 
-/// Sets an interface's MTU, and adds routes through it, each as subnet, next hop and options.
+/// All that is applied once.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Tuning {
+    /// The interface's MTU.
+    pub mtu: Option<u32>,
+    /// The limit of what the container receives, in bits per second.
+    pub ingress_rate: Option<u64>,
+    /// The limit of what it sends.
+    pub egress_rate: Option<u64>,
+    /// Routes through the interface, each as subnet, next hop and options.
+    pub routes: Vec<((IpAddr, u8), IpAddr, RouteOptions)>,
+}
+
+/// Tunes an interface, whose end on the host is `port`.
 ///
 /// # Errors
 /// If the namespace cannot be entered, or the kernel refuses.
-pub async fn tune(
-    ns: &NetNs,
-    ifname: &str,
-    mtu: Option<u32>,
-    routes: Vec<((IpAddr, u8), IpAddr, RouteOptions)>,
-) -> Result<(), AttachError> {
-    if mtu.is_none() && routes.is_empty() {
+pub async fn tune(ns: &NetNs, ifname: &str, port: &str, tuning: Tuning) -> Result<(), AttachError> {
+    if tuning == Tuning::default() {
         return Ok(());
     }
-    let ifname = ifname.to_owned();
-    with_netlink(ns, async move |_, there| {
-        if let Some(mtu) = mtu {
+    let (ifname, port) = (ifname.to_owned(), port.to_owned());
+    with_netlink(ns, async move |host, there| {
+        if let Some(mtu) = tuning.mtu {
             there.set_mtu(&ifname, mtu).await?;
         }
+        for (netlink, end, rate) in [
+            (&host, &port, tuning.ingress_rate),
+            (&there, &ifname, tuning.egress_rate),
+        ] {
+            if let Some(bits) = rate {
+                netlink.limit(end, bits).await?;
+            }
+        }
         let index = there.link_index(&ifname).await?;
-        for (subnet, gateway, options) in routes {
+        for (subnet, gateway, options) in tuning.routes {
             let route = Route {
                 table: options.table.unwrap_or(MAIN),
                 ..Route::new(subnet, Some(gateway), index)

@@ -25,7 +25,7 @@ use weft_api::policy::{FormerLabels, SetLabels};
 use weft_api::project::project_of;
 use weft_api::{ContainerId, types as api};
 use weft_desired::OtherLink;
-use weft_desired::policy::{Container, Direction, Labels};
+use weft_desired::policy::{Container, Direction, Labels, Namespaces};
 use weft_dns::{Client, Domain};
 use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_router::networks::Networks;
@@ -356,7 +356,7 @@ impl Containers {
 
     /// Warnings about local containers that selectors cannot match as their labels were written, or that have a way round
     /// their policies, or that did not get all that their network's configuration says.
-    pub(crate) fn warnings(&self, selectors: &Selectors) -> Vec<String> {
+    pub(crate) fn warnings(&self, selectors: &Selectors, namespaces: &Namespaces) -> Vec<String> {
         if selectors.is_empty() {
             return self.not_obeyed().collect();
         }
@@ -373,7 +373,7 @@ impl Containers {
             let selecting = selectors
                 .policies
                 .iter()
-                .filter(|policy| policy.isolates() && policy.selects(labels));
+                .filter(|policy| policy.isolates() && policy.selects(labels, namespaces));
             let has_egress = selecting
                 .map(|policy| policy.restricts(Direction::Egress))
                 .max()?;

@@ -162,7 +162,10 @@ impl Peer {
         warnings.dedup();
         warnings.extend(self.policy_trouble());
         warnings.extend(self.objects.warnings(mesh));
-        warnings.extend(self.containers.warnings(selectors));
+        warnings.extend(
+            self.containers
+                .warnings(selectors, &self.cluster.namespaces()),
+        );
         warnings.extend(
             self.config
                 .dns

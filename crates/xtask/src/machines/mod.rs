@@ -23,7 +23,7 @@ use self::readme::Readme;
 use self::stream::rate;
 use crate::debian::finish;
 use crate::step::cargo;
-use crate::{built, in_parallel, install_packages, is_root, package, project};
+use crate::{built, in_parallel, install_packages, is_root, project};
 
 /// Runs the steps on one machine for each of these releases, or on those that are usual.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
@@ -41,7 +41,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         (built("debug/weft")?, LEAST / 4.0)
     } else {
         // The static one runs on releases older than this machine's, too.
-        (package::program()?, LEAST)
+        (crate::program()?.file, LEAST)
     };
     let lan = Lan::new()?;
     let mut site = Site::new(&lan, &options.suites, &program, least)?;
@@ -184,9 +184,9 @@ const STEPS: &[Step] = &[
         work: |site| site.image(),
     },
     Step {
-        name: "the image from scratch takes that one's place",
+        name: "the release's image takes that one's place",
         always: false,
-        work: |site| site.scratch_image(),
+        work: |site| site.released_image(),
     },
     Step {
         name: "a policy shuts all containers for a while",

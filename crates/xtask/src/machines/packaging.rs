@@ -1,7 +1,8 @@
 //! The steps in which an image or the package takes the place of the service that was installed by hand.
 
 use super::{BOOTED, Site};
-use crate::{package, project};
+use crate::release::{image, package};
+use crate::{program, project};
 
 /// By these words README's commands for the image are found.
 const RUN_IMAGE: &str = "docker run -d --name weft ";
@@ -22,14 +23,18 @@ impl Site<'_> {
         self.by_readme(last, RUN_IMAGE).map(drop)
     }
 
-    /// The image from scratch replaces that one. It has to bring back a rule that iptables needs for weft's frames.
-    pub(super) fn scratch_image(&mut self) -> Result<(), String> {
+    /// The release's image replaces that one. It has to bring back a rule that iptables needs for weft's frames.
+    pub(super) fn released_image(&mut self) -> Result<(), String> {
         let last = self.machines.last().ok_or("there are no machines")?;
-        last.sh("mkdir -p weft/target/host/dist")?;
-        last.put(&package::program()?, "weft/target/host/dist/")?;
+        last.put(&image::router(&program()?)?, "weft/image.tar")?;
         last.sh("docker rm -f weft && iptables -F DOCKER-USER")?;
         let commands = self.readme.commands(RUN_IMAGE)?.replace("HOST1", "h1");
-        let commands = commands.replace("docker build", "docker build -f dist/scratch.Dockerfile");
+        let load = concat!(
+            "docker load -i image.tar && docker tag weft:",
+            env!("CARGO_PKG_VERSION"),
+            " weft"
+        );
+        let commands = commands.replace("docker build -t weft .", load);
         last.sh(&format!(
             "cd weft; export WEFT_PASSWORD={}; {commands}",
             self.password
@@ -46,7 +51,7 @@ impl Site<'_> {
 
     /// All machines have the package from here on, and are rebooted one after the other.
     pub(super) fn package(&mut self) -> Result<(), String> {
-        let package = package::deb()?;
+        let package = package::deb(&program()?)?;
         self.on_all(|machine| {
             machine.put(&package, "weft.deb")?;
             let printed = machine.sh(INSTALL)?;

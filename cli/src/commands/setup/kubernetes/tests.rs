@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::{Arg, Args, Command, FromArgMatches, Parser};
 use serde_json::{Value, json};
-use weft_kubernetes::{Namespace, NetworkPolicy, Node, Object, Pod};
+use weft_kubernetes::{ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Object, Pod};
 
 use crate::LaunchArgs;
 use crate::commands::policy::documents;
@@ -79,12 +79,12 @@ fn the_router_understands_all_it_is_told() {
     let matches = command.clone().try_get_matches_from(&words).unwrap();
     let args = LaunchArgs::from_arg_matches(&matches).unwrap();
     assert!(args.foreground && args.takeover && args.kubernetes.kubernetes);
-    let page = args.host.status_addr.0.unwrap().0.to_string();
+    let page = args.host.status_addr.0.unwrap().0;
+    assert!(page.ip().is_unspecified() && args.host.status_private);
     for probe in ["livenessProbe", "readinessProbe"] {
-        let asked = &router[probe]["httpGet"];
-        let asked = format!("{}:{}", asked["host"].as_str().unwrap(), asked["port"]);
-        assert_eq!(asked, page);
+        assert_eq!(router[probe]["httpGet"]["port"], page.port());
     }
+    assert_eq!(object("Service")["spec"]["ports"][0]["port"], page.port());
     assert_mounted(
         &router,
         &[args.host.state_dir.as_path(), Path::new("/run/weft")],
@@ -130,22 +130,32 @@ fn assert_mounted(container: &Value, folders: &[&Path]) {
 #[test]
 fn the_account_has_the_rights_that_are_used_and_no_others() {
     let role = object("ClusterRole");
-    let mut allowed = BTreeSet::new();
-    for rule in role["rules"].as_array().unwrap() {
-        assert_eq!(rule["verbs"], json!(["get", "list", "watch"]));
-        for (group, resource) in texts(&rule["apiGroups"]).into_iter().flat_map(|group| {
-            texts(&rule["resources"])
-                .into_iter()
-                .map(move |r| (group, r))
-        }) {
-            allowed.insert(match group {
-                "" => format!("/api/v1/{resource}"),
-                group => format!("/apis/{group}/v1/{resource}"),
-            });
-        }
-    }
-    let used = [Node::PATH, Pod::PATH, Namespace::PATH, NetworkPolicy::PATH];
-    assert_eq!(allowed, used.map(str::to_owned).into());
+    let rules = role["rules"].as_array().unwrap().iter();
+    let (watched, others): (Vec<_>, Vec<_>) =
+        rules.partition(|rule| rule["verbs"] == json!(["get", "list", "watch"]));
+    let resources = |rules: &[&Value]| -> BTreeSet<String> {
+        rules
+            .iter()
+            .flat_map(|rule| texts(&rule["resources"]))
+            .map(str::to_owned)
+            .collect()
+    };
+    let used = [
+        Node::PATH,
+        Pod::PATH,
+        Namespace::PATH,
+        NetworkPolicy::PATH,
+        ClusterNetworkPolicy::PATH,
+    ];
+    assert_eq!(
+        resources(&watched),
+        used.map(|path| path.rsplit('/').next().unwrap().to_owned())
+            .into()
+    );
+    assert_eq!(
+        resources(&others),
+        ["configmaps", "nodes/status"].map(str::to_owned).into()
+    );
     let (account, binding) = (object("ServiceAccount"), object("ClusterRoleBinding"));
     assert_eq!(binding["roleRef"]["name"], role["metadata"]["name"]);
     for part in ["name", "namespace"] {

@@ -5,8 +5,8 @@
 use weft_api::Cidr;
 
 use super::{
-    Direction, EgressRule, IngressRule, IpBlock, KIND, Number, Peer, Policy, Port, Protocol, Spec,
-    VERSION,
+    Body, ClusterSpec, Direction, EgressRule, IngressRule, IpBlock, KIND, Number, Peer, Policy,
+    Port, Protocol, Spec, VERSION, cluster,
 };
 use crate::policy::field::{Field, Origin, Read};
 use crate::policy::id::PolicyId;
@@ -14,11 +14,17 @@ use crate::policy::selector::{DEFAULT_NAMESPACE, Selector};
 
 pub(super) fn policy(manifest: &Field<'_>) -> Read<Policy> {
     // The fields of another kind are unknown too, but that is not the cause.
-    check_kind(manifest)?;
+    let is_of_cluster = is_of_cluster(manifest)?;
     let [_, _, metadata, spec, status] =
         manifest.fields(["apiVersion", "kind", "metadata", "spec", "status"])?;
     status.fields(["conditions"])?;
     let id = id(&metadata)?;
+    if is_of_cluster {
+        // As in Kubernetes, its namespace means nothing.
+        let id = PolicyId::of_cluster(id.name()).map_err(|error| metadata.error(error))?;
+        let body = Body::Cluster(Box::new(ClusterSpec::read(&spec)?));
+        return Ok(Policy { id, body });
+    }
     if spec.value.is_null() {
         return Err(spec.expected("a mapping with a podSelector"));
     }
@@ -33,22 +39,29 @@ pub(super) fn policy(manifest: &Field<'_>) -> Read<Policy> {
         ingress: ingress.optional(|rules| rules.list(ingress_rule))?,
         egress: egress.optional(|rules| rules.list(egress_rule))?,
     };
-    Ok(Policy { id, spec })
+    Ok(Policy {
+        id,
+        body: Body::Namespace(spec),
+    })
 }
 
-fn check_kind(manifest: &Field<'_>) -> Read<()> {
+/// Which of the two kinds of policy a manifest is.
+fn is_of_cluster(manifest: &Field<'_>) -> Read<bool> {
     let (kind_field, version_field) = (manifest.get("kind"), manifest.get("apiVersion"));
     let kind = kind_field.optional(Field::text)?.unwrap_or(KIND);
     let version = version_field.optional(Field::text)?.unwrap_or(VERSION);
     let wrong = match (kind, version) {
-        (KIND, VERSION) => return Ok(()),
-        (KIND, _) => version_field,
+        (KIND, VERSION) => return Ok(false),
+        (cluster::KIND, cluster::VERSION) => return Ok(true),
+        (KIND | cluster::KIND, _) => version_field,
         _ => kind_field,
     };
     Err(wrong.error(format!(
-        "this is a {} of {}: only {KIND} of {VERSION} is supported",
+        "this is a {} of {}: only {KIND} of {VERSION} is supported, and {} of {}",
         kind.escape_debug(),
-        version.escape_debug()
+        version.escape_debug(),
+        cluster::KIND,
+        cluster::VERSION
     )))
 }
 
@@ -147,20 +160,49 @@ fn ip_block(block: &Field<'_>) -> Read<IpBlock> {
     })
 }
 
-fn cidr(field: &Field<'_>) -> Read<Cidr> {
-    field.text()?.parse().map_err(|error| field.error(error))
+/// Reads a block as Kubernetes does: numbers may begin with zeros, and IPv4 may be mapped into IPv6.
+pub(super) fn cidr(field: &Field<'_>) -> Read<Cidr> {
+    const MAPPED: u8 = 96;
+    let text = field.text()?;
+    let padded = || {
+        let (addr, prefix) = text.split_once('/')?;
+        let bytes: Option<Vec<u8>> = addr.split('.').map(|byte| byte.parse().ok()).collect();
+        Cidr::new(
+            <[u8; 4]>::try_from(bytes?).ok()?.into(),
+            prefix.parse().ok()?,
+        )
+        .ok()
+    };
+    let read: Cidr = text
+        .parse()
+        .or_else(|error| padded().ok_or_else(|| field.error(error)))?;
+    Ok(
+        match (
+            read.addr().to_canonical(),
+            read.prefix().checked_sub(MAPPED),
+        ) {
+            (addr, Some(prefix)) if addr.is_ipv4() => Cidr::of(addr, prefix),
+            _ => read,
+        },
+    )
 }
 
-fn port(field: &Field<'_>) -> Read<Port> {
-    let [protocol, first, last] = field.fields(["protocol", "port", "endPort"])?;
+/// TCP if it is absent.
+pub(super) fn protocol(field: &Field<'_>) -> Read<Protocol> {
     let known = [
         ("TCP", Protocol::Tcp),
         ("UDP", Protocol::Udp),
         ("SCTP", Protocol::Sctp),
     ];
-    let protocol = protocol.optional(|protocol| protocol.keyword(&known))?;
+    Ok(field
+        .optional(|field| field.keyword(&known))?
+        .unwrap_or_default())
+}
+
+fn port(field: &Field<'_>) -> Read<Port> {
+    let [of, first, last] = field.fields(["protocol", "port", "endPort"])?;
     let port = Port {
-        protocol: protocol.unwrap_or_default(),
+        protocol: protocol(&of)?,
         port: first.optional(number_or_name)?,
         end_port: last.optional(number)?,
     };
@@ -175,7 +217,7 @@ fn port(field: &Field<'_>) -> Read<Port> {
     }
 }
 
-fn number_or_name(field: &Field<'_>) -> Read<Number> {
+pub(super) fn number_or_name(field: &Field<'_>) -> Read<Number> {
     match field.value.as_str() {
         Some(name) if is_port_name(name) => Ok(Number::Name(name.to_owned())),
         Some(text) => number(field).map(Number::Number).map_err(|_| {
@@ -188,7 +230,7 @@ fn number_or_name(field: &Field<'_>) -> Read<Number> {
 }
 
 /// A port name is never all digits, so a quoted number is a number.
-fn number(field: &Field<'_>) -> Read<u16> {
+pub(super) fn number(field: &Field<'_>) -> Read<u16> {
     let number = match field.value.as_str() {
         Some(text) => text.trim().parse().ok(),
         None => field.value.as_u64().and_then(|n| n.try_into().ok()),
@@ -207,4 +249,17 @@ fn is_port_name(name: &str) -> bool {
     (1..=15).contains(&name.len())
         && name.chars().all(fits)
         && name.contains(|c: char| c.is_ascii_lowercase())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_are_read_as_kubernetes_reads_them() {
+        for text in ["10.0.0.0/8", "010.0.0.0/8", "::ffff:10.0.0.0/104"] {
+            let read = cidr(&Field::root(&text.into(), Origin::Written));
+            assert_eq!(read.unwrap().to_string(), "10.0.0.0/8");
+        }
+    }
 }

@@ -1,14 +1,15 @@
-//! The chains of one policy: a rule for each peer and port that it allows.
+//! The chains of one policy: a rule for each peer and port that it names.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use super::Way;
+use super::base::denial;
 use super::members::{PortName, Query};
 use crate::nft::{Chain, Field, Ip, Name, Rule};
 use crate::policy::container::PeerSelector;
-use crate::policy::manifest::{IpBlock, Number, Peer, Port};
+use crate::policy::manifest::{Action, IpBlock, Number, Peer, PolicyRule, Port};
 use crate::policy::{Direction, Policy, Protocol};
 
 /// The longest label that fits into a chain's name, which the kernel limits to 255 bytes.
@@ -64,7 +65,12 @@ struct Compiler<'a> {
 impl Compiler<'_> {
     fn rules(&mut self, way: Way) -> Vec<Rule> {
         let mut rules = Vec::new();
-        for (peers, ports) in self.policy.spec.rules(way.direction) {
+        for PolicyRule {
+            action,
+            peers,
+            ports,
+        } in self.policy.rules(way.direction)
+        {
             // A TCP segment is never judged as a reply.
             let ports = any_if_empty(ports)
                 .filter(|port| !way.is_reply || port.is_none_or(|p| p.protocol != Protocol::Tcp));
@@ -73,7 +79,12 @@ impl Compiler<'_> {
                     for ip in versions(peer, port, way) {
                         let rule = ip.map_or_else(Rule::new, |ip| Rule::new().ip(ip));
                         let rule = self.match_port(rule, port, ip, way);
-                        rules.push(self.match_peer(rule, peer.zip(ip), way).goto(way.pass()));
+                        let rule = self.match_peer(rule, peer.zip(ip), way, action);
+                        rules.push(match action {
+                            Action::Accept => rule.goto(way.pass()),
+                            Action::Deny => denial(rule, way),
+                            Action::Pass => rule.ret(),
+                        });
                     }
                 }
             }
@@ -108,7 +119,13 @@ impl Compiler<'_> {
         }
     }
 
-    fn match_peer(&mut self, rule: Rule, peer: Option<(&Peer, Ip)>, way: Way) -> Rule {
+    fn match_peer(
+        &mut self,
+        rule: Rule,
+        peer: Option<(&Peer, Ip)>,
+        way: Way,
+        action: Action,
+    ) -> Rule {
         let Some((peer, ip)) = peer else {
             return rule;
         };
@@ -119,7 +136,7 @@ impl Compiler<'_> {
                 rule.not_in_subnet(field, except.subnet())
             });
         }
-        let query = Query::Peers(PeerSelector::new(self.policy, peer), ip);
+        let query = Query::Peers(PeerSelector::new(self.policy, peer, action), ip);
         rule.in_set([field(ip)], self.set(query))
     }
 

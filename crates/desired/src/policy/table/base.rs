@@ -27,7 +27,7 @@ pub(super) const MIDSTREAM: &str = "midstream";
 /// The chain that accepts what no policy is asked about.
 pub(super) const KNOWN: &str = "known";
 /// The chain that counts and drops what no policy allows.
-pub(super) const DENY: &str = "deny";
+const DENY: &str = "deny";
 /// What that chain has dropped, by source, destination, protocol and port.
 const DENIED: &str = "denied";
 
@@ -278,6 +278,15 @@ fn deny() -> Chain {
         })
         .rule(Rule::new().drop())
         .chain()
+}
+
+/// Ends a rule by denying its packets. Only requests are counted.
+pub(super) fn denial(rule: Rule, way: Way) -> Rule {
+    if way.is_reply {
+        rule.drop()
+    } else {
+        rule.goto(DENY)
+    }
 }
 
 fn from_container() -> Rule {

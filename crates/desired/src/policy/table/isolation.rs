@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use super::Way;
 use super::allowed::Allowed;
-use super::base::{self, DENY, ISOLATED, ISOLATED_EGRESS, KNOWN, MIDSTREAM};
+use super::base::{self, ISOLATED, ISOLATED_EGRESS, KNOWN, MIDSTREAM, denial};
 use super::members::Query;
 use crate::PolicyRules;
 use crate::nft::{Chain, Name, Rule, Set, Table, Type, Verdict};
-use crate::policy::{Container, Direction, Host, Policy};
+use crate::policy::manifest::Tier;
+use crate::policy::{Container, Direction, Host, Namespaces, Policy};
 
 /// Stands for a policy in the table: its id, and a number if an earlier one has the same. A policy of Kubernetes may.
 type Label = Arc<str>;
@@ -21,6 +22,7 @@ type Label = Arc<str>;
 pub(super) struct Isolation {
     policies: Vec<Arc<Policy>>,
     labelled: BTreeMap<Label, Arc<Policy>>,
+    namespaces: Arc<Namespaces>,
     /// The local containers, by their ports.
     local: BTreeMap<String, Local>,
     /// What the policies that isolate any of them allow.
@@ -41,7 +43,14 @@ struct Local {
 
 impl Isolation {
     pub(super) fn update(&mut self, rules: &PolicyRules, hasher: &RandomState) {
-        let changed = self.update_policies(&rules.policies);
+        let mut changed = self.update_policies(&rules.policies);
+        if mem::replace(&mut self.namespaces, rules.namespaces.clone()) != rules.namespaces {
+            let of_cluster = self
+                .labelled
+                .iter()
+                .filter(|(_, policy)| policy.id.is_of_cluster());
+            changed.extend(of_cluster.map(|(label, _)| label.clone()));
+        }
         if self.update_containers(&rules.containers, &changed) || !changed.is_empty() {
             self.allowed
                 .retain(|(label, _), _| !changed.contains(label));
@@ -100,7 +109,7 @@ impl Isolation {
             };
             let selects = |(_, policy): &(&Label, &Arc<Policy>)| {
                 let labels = container.labels.as_ref();
-                labels.is_some_and(|labels| policy.selects(labels))
+                labels.is_some_and(|labels| policy.selects(labels, &self.namespaces))
             };
             let label = |(label, _): (&Label, _)| label.clone();
             let policies = match old.remove(port).filter(|old| old.container == *container) {
@@ -129,20 +138,31 @@ impl Isolation {
         has_changed || !old.is_empty()
     }
 
-    /// The policies that isolate a container in a direction; none if it is not isolated. While its labels are unknown,
+    /// The policies that isolate a container in a direction, in the order in which they are asked; none if it is not isolated. While its labels are unknown,
     /// any policy isolates it and none allows it anything.
     fn isolating(&self, local: &Local, direction: Direction) -> Option<Vec<Label>> {
         let isolates = |policy: &Arc<Policy>| policy.restricts(direction);
         if local.container.labels.is_none() {
-            return self.policies.iter().any(isolates).then(Vec::new);
+            return self
+                .policies
+                .iter()
+                .any(|policy| policy.restricts_unlabelled(direction))
+                .then(Vec::new);
         }
-        let labels: Vec<Label> = local
+        let mut labels: Vec<Label> = local
             .policies
             .iter()
             .filter(|label| self.labelled.get(*label).is_some_and(isolates))
             .cloned()
             .collect();
+        labels.sort_by_key(|label| self.rank(label));
         (!labels.is_empty()).then_some(labels)
+    }
+
+    fn rank(&self, label: &Label) -> (Tier, u64) {
+        self.labelled
+            .get(label)
+            .map_or((Tier::Namespace, 0), |policy| policy.rank())
     }
 
     /// Leads each isolated port to the chains of its policies, and keeps only the policies that some port needs.
@@ -183,10 +203,12 @@ impl Isolation {
                     });
             }
         }
-        self.chains = self
+        let of_namespaces = self
             .allowed
-            .values()
-            .flat_map(|one| one.chains.values().cloned())
+            .iter()
+            .filter(|((label, _), _)| self.rank(label).0 == Tier::Namespace);
+        let mut chains: BTreeMap<_, _> = of_namespaces
+            .flat_map(|(_, one)| one.chains.values().cloned())
             .collect();
         self.queries = self
             .allowed
@@ -200,18 +222,17 @@ impl Isolation {
                 .iter()
                 .filter(|((direction, _), _)| *direction == way.direction)
             {
-                let mut target = way.pass();
-                if let Some(labels) = labels {
-                    target = format!("{}_{:016x}", way.name(), hasher.hash_one(labels)).into();
-                    self.chains
-                        .insert(target.clone(), Arc::new(self.chain(labels, way)));
-                }
+                let target = labels.as_ref().map_or_else(
+                    || way.pass(),
+                    |labels| self.add_chain(&mut chains, labels, way, hasher),
+                );
                 for port in ports {
                     map.insert_data([(*port).into()], Verdict::Goto(target.clone()));
                 }
             }
             self.sets.insert(way.name().into(), Arc::new(map));
         }
+        self.chains = chains;
         self.was_up
             .retain(|port, _| isolated.binary_search(&port).is_ok());
         for (name, ports) in [(ISOLATED, isolated), (ISOLATED_EGRESS, isolated_egress)] {
@@ -220,22 +241,47 @@ impl Isolation {
         }
     }
 
-    /// The chain that passes what these policies allow, and nothing else.
-    fn chain(&self, labels: &[Label], way: Way) -> Chain {
-        let jumps = labels
-            .iter()
-            .filter_map(|label| {
+    /// Adds the chain that asks these policies tier by tier, and returns its name. The rules of a cluster-wide tier are in
+    /// one chain, so that passing is returning from it.
+    fn add_chain(
+        &self,
+        chains: &mut BTreeMap<Name, Arc<Chain>>,
+        labels: &[Label],
+        way: Way,
+        hasher: &RandomState,
+    ) -> Name {
+        let name = |kind: &str, labels: &[Label]| -> Name {
+            format!("{}_{kind}{:016x}", way.name(), hasher.hash_one(labels)).into()
+        };
+        let mut rules = Vec::from_iter((!way.is_reply).then(|| Rule::new().jump(KNOWN)));
+        // A container without policies here is one whose labels are unknown.
+        let mut is_closed = labels.is_empty();
+        for tier in labels.chunk_by(|one, next| self.rank(one).0 == self.rank(next).0) {
+            let own = tier.iter().filter_map(|label| {
                 self.allowed
                     .get(&(label.clone(), way.direction))?
                     .chains
                     .get(&way)
-            })
-            .map(|(name, _)| Rule::new().jump(name.clone()));
-        if way.is_reply {
-            return Chain::new(jumps.chain([Rule::new().drop()]));
+            });
+            if tier
+                .iter()
+                .any(|label| self.rank(label).0 == Tier::Namespace)
+            {
+                rules.extend(own.map(|(name, _)| Rule::new().jump(name.clone())));
+                is_closed = true;
+                break;
+            }
+            let joined = Chain::new(own.flat_map(|(_, chain)| chain.rules.iter().cloned()));
+            chains.insert(name("tier_", tier), Arc::new(joined));
+            rules.push(Rule::new().jump(name("tier_", tier)));
         }
-        let known = [Rule::new().jump(KNOWN)].into_iter();
-        Chain::new(known.chain(jumps).chain([Rule::new().goto(DENY)]))
+        rules.push(if is_closed {
+            denial(Rule::new(), way)
+        } else {
+            Rule::new().goto(way.pass())
+        });
+        chains.insert(name("", labels), Arc::new(Chain::new(rules)));
+        name("", labels)
     }
 
     /// Gives a port a few seconds in which its open flows are picked up: when it becomes isolated while it is up, and

@@ -1,0 +1,68 @@
+//! The Helm chart, and the plain manifest that is generated from it.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::debian::finish;
+use crate::step::Step;
+use crate::{conda, project, write_file};
+
+pub(crate) const CHART: &str = "dist/helm/weft";
+const MANIFEST: &str = "dist/kubernetes.yaml";
+const HEAD: &str = r#"# weft as the network of a Kubernetes cluster, see docs/kubernetes.md. `cargo xtask manifest` makes this of the Helm chart.
+#
+#   kubectl create secret generic weft -n kube-system --from-literal=password="$(openssl rand -hex 16)"
+#   kubectl apply -f dist/kubernetes.yaml
+"#;
+
+/// The program `helm`.
+pub(crate) fn helm() -> Result<PathBuf, String> {
+    Ok(conda::programs("helm", &["kubernetes-helm=4"])?.join("helm"))
+}
+
+/// Writes the manifest.
+pub(crate) fn write_manifest() -> Result<(), String> {
+    write_file(&project().join(MANIFEST), manifest()?)
+}
+
+/// Checks the chart, with and without its optional parts, and that the manifest follows it.
+pub(crate) fn lint() -> Result<(), String> {
+    let others = "metrics.serviceMonitor.enabled=true,resetOnRemoval=false,privileged=true,image.pullSecrets={a},env.A=1";
+    for values in ["metrics.enabled=false", others] {
+        Step::new("the Helm chart", helm()?)
+            .args([
+                "lint",
+                "--strict",
+                "--kube-version=1.34",
+                "--set",
+                values,
+                CHART,
+            ])
+            .run()?;
+    }
+    if fs::read_to_string(project().join(MANIFEST)).ok() != Some(manifest()?) {
+        return Err(format!(
+            "{MANIFEST} differs from the chart: run `cargo xtask manifest`"
+        ));
+    }
+    Ok(())
+}
+
+fn manifest() -> Result<String, String> {
+    let mut template = Command::new(helm()?);
+    template.args([
+        "template",
+        "weft",
+        "--namespace=kube-system",
+        "--kube-version=1.34",
+    ]);
+    template.arg("--set=password.create=false,image.tag=latest");
+    let text = finish(template.arg(project().join(CHART)))?;
+    let lines = text
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with("# Source:"));
+    Ok(lines
+        .skip(1)
+        .fold(HEAD.to_owned(), |all, line| all + line + "\n"))
+}
