@@ -253,6 +253,16 @@ impl Space {
         Some(Span { start, ..best })
     }
 
+    /// All that is free of `own` in a subnet; nothing unless a container could use some of it. The pool's first
+    /// address is left out: its owner gets the ranges of peers that leave.
+    pub(crate) fn free_parts(&self, own: &[Span], subnet: Cidr) -> Vec<Span> {
+        let wanted = Span::of(subnet).intersect(Span::hosts(self.pool));
+        let within = own.iter().map(|span| span.intersect(wanted));
+        let parts: Vec<Span> = within.flat_map(|span| self.gaps(span)).collect();
+        let is_of_use = parts.iter().any(|part| part.overlaps(Span::hosts(subnet)));
+        if is_of_use { parts } else { Vec::new() }
+    }
+
     fn first_unused(&self, span: Span, avoid: &BTreeSet<Addr>) -> Option<Addr> {
         (span.start..span.end).map(Addr::from_bits).find(|addr| {
             !self.used.contains_key(addr)

@@ -170,8 +170,16 @@ impl Allocator {
             let (ring, why) = (id, Denial::InUse);
             return self.send(from, &Message::NoSpace { ring, subnet, why });
         }
-        let spare = self.space.spare(&self.usable(now), subnet);
-        let why = match spare.map(|span| ring.grant(span, us, from)) {
+        let usable = self.usable(now);
+        let spare = if self.config.shared {
+            // This peer has no use for any of it.
+            self.space.free_parts(&usable, subnet)
+        } else {
+            Vec::from_iter(self.space.spare(&usable, subnet))
+        };
+        // One part that is granted serves the request, even if the ring has no room for the others.
+        let granted = spare.into_iter().map(|span| ring.grant(span, us, from));
+        let why = match granted.reduce(Result::or) {
             Some(Ok(())) => {
                 self.set_ring(ring, now);
                 return self.send_ring(from, 0);

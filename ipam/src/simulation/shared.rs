@@ -28,7 +28,7 @@ fn of_a_shared_range_only_what_is_asked_for_by_name_is_given_out() {
     assert_eq!(cluster.outcome(claimed), Some(Ok(Answer::Claimed)));
     let mut ids = vec![cluster.allocate(1, "first", Some(MINE))];
     cluster.address(ids[0]);
-    ids.extend((0..40).map(|n| cluster.allocate(1, &format!("more{n}"), None)));
+    ids.extend((0..70).map(|n| cluster.allocate(1, &format!("more{n}"), None)));
     cluster.run(30);
     let given: Vec<Addr> = ids
         .iter()
@@ -38,8 +38,28 @@ fn of_a_shared_range_only_what_is_asked_for_by_name_is_given_out() {
             other => panic!("{other:?}"),
         })
         .collect();
-    // Half of what is free there, as for any request for space.
-    assert!((20..=32).contains(&given.len()), "{given:?}");
+    // All of it, since the first host has no use for any.
+    assert_eq!(given.len(), 64, "{given:?}");
     let mine: Cidr = MINE.parse().unwrap();
     assert!(given.iter().all(|addr| mine.contains(*addr)), "{given:?}");
+}
+
+#[test]
+fn a_peer_that_leaves_returns_its_ranges_to_the_host_that_shares() {
+    let pool: Cidr = "10.32.0.0/24".parse().unwrap();
+    let first = crate::Config {
+        shared: true,
+        ..config(0, pool, Init::Consensus(Some(1)), 0)
+    };
+    let us = first.us;
+    let others = [1, 2].map(|n| config(n, pool, Init::Observer, 1));
+    let mut cluster = Cluster::new(1, [vec![first], others.to_vec()].concat());
+    cluster.link_all(&[0, 1, 2]);
+    for (n, part) in [(1, "10.32.0.0/26"), (2, MINE)] {
+        let asked = cluster.allocate(n, "first", Some(part));
+        cluster.address(asked);
+    }
+    cluster.run(30);
+    let now = cluster.now;
+    assert_eq!(cluster.with(2, |a| a.hand_over(now)), Some(us));
 }
