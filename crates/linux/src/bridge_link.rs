@@ -175,7 +175,7 @@ pub async fn part(links: &Netlink, list: &Path, other: &str) -> Result<bool, Joi
 }
 
 /// What both ends of the pair to a bridge are called: that on ours, and that on the other.
-pub(crate) fn ends(other: &str) -> [String; 2] {
+pub fn ends(other: &str) -> [String; 2] {
     // Bridges that Docker makes differ at the end of their names.
     let begin = other.len().saturating_sub(ROOM);
     let end = other.get(begin..).unwrap_or(other);

@@ -10,7 +10,8 @@
 //!   remote MACs.
 //! * [`tap`], [`taps`], [`udp`]: where frames come from and go to; synchronous, for plain threads.
 //! * [`vxlan`]: kernel-to-kernel forwarding; [`packet`]: packet sockets.
-//! * [`attach`]: a container's interface; [`survey`]: what is behind containers' ports.
+//! * [`attach`]: a container's interface; [`survey`]: what is behind containers' ports; [`ports`]: those that
+//!   are stale or were moved.
 //! * [`resolver_address`]: where containers send DNS queries.
 //! * [`netns`]: doing things in another network namespace.
 //! * [`bridge_link`]: another bridge of the host on the same Ethernet.
@@ -58,6 +59,7 @@ mod notices;
 pub mod overlap;
 pub mod ownership;
 pub mod packet;
+pub mod ports;
 pub mod priority;
 pub mod process;
 pub mod reconcile;

@@ -205,6 +205,14 @@ impl Netlink {
         set.execute().await.to(action)
     }
 
+    /// A link's MTU in bytes.
+    ///
+    /// # Errors
+    /// If there is no such link.
+    pub async fn mtu(&self, name: &str) -> Result<u32, NetlinkError> {
+        Ok(mtu_of(&self.link(name).await?).unwrap_or_default())
+    }
+
     /// The note at a link, empty if there is none; `None` if there is no such link.
     pub async fn note(&self, name: &str) -> Result<Option<String>, NetlinkError> {
         let link = self.find_link(name).await?;

@@ -79,6 +79,14 @@ impl NetNs {
         Ok(self.0.metadata()?.ino())
     }
 
+    /// Takes an advisory lock on the namespace, which lasts as long as the file that is returned; none if somebody else
+    /// has it.
+    pub fn try_lock(&self) -> io::Result<Option<File>> {
+        // A lock belongs to an open file, which a clone would share.
+        let file = File::open(format!("/proc/self/fd/{}", self.0.as_raw_fd()))?;
+        Ok(crate::files::try_lock(&file)?.then_some(file))
+    }
+
     /// Another handle to the same namespace.
     pub fn try_clone(&self) -> io::Result<Self> {
         self.0.try_clone().map(Self)

@@ -10,17 +10,20 @@ use rtnetlink::packet_route::rule::{RuleAttribute, RuleFlags, RuleMessage};
 use crate::addresses::{MAIN, destination_of, is_in, link_of, table_of};
 use crate::links::name_of;
 use crate::netlink::attribute;
-use crate::{Netlink, NetlinkError};
+use crate::{Netlink, NetlinkError, bridge_link};
 
 /// The host's routes that overlap a pool, in words ("10.32.0.0/16 through eth0"): hosts behind them
-/// and containers would take each other's addresses. Default routes and those through `bridge` do
-/// not count.
+/// and containers would take each other's addresses. Default routes and those through `bridge`, or a bridge
+/// that is joined to it, do not count.
 pub async fn overlapping_routes(
     netlink: &Netlink,
     pool: (IpAddr, u8),
     bridge: &str,
 ) -> Result<Vec<String>, NetlinkError> {
-    let found = overlapping(netlink, pool, |through| through == bridge).await?;
+    let joined = netlink.list_links(bridge_link::NEAR).await?;
+    let is_ours =
+        |through: &str| through == bridge || joined.contains(&bridge_link::ends(through)[0]);
+    let found = overlapping(netlink, pool, is_ours).await?;
     Ok(found.iter().map(ToString::to_string).collect())
 }
 

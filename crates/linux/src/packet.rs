@@ -67,6 +67,29 @@ impl PacketReceiver {
         Ok(receiver)
     }
 
+    /// Begins to take the frames of more than `len` bytes that go out by the link. To be called on a tokio runtime.
+    pub fn long_outgoing(index: u32, len: u32) -> io::Result<Self> {
+        let filter = [
+            instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, PACKET_TYPE),
+            either(libc::PACKET_OUTGOING as u32, 0, 3),
+            instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_LEN, 0),
+            SockFilter::new(JUMP_IF_GREATER, 0, 1, len),
+            instruction(libc::BPF_RET | libc::BPF_K, u32::MAX),
+            instruction(libc::BPF_RET | libc::BPF_K, 0),
+        ];
+        let receiver = Self::listen(index, libc::ETH_P_ALL as u16, &filter)?;
+        let socket = receiver.0.get_ref();
+        socket2::SockRef::from(socket).set_recv_buffer_size(CAPTURE_BUFFER)?;
+        // A kernel without this option never ignores them.
+        let _ = set_option(
+            socket.as_fd(),
+            libc::SOL_PACKET,
+            libc::PACKET_IGNORE_OUTGOING,
+            0,
+        );
+        Ok(receiver)
+    }
+
     fn listen(index: u32, ethertype: u16, filter: &[SockFilter]) -> io::Result<Self> {
         let PacketSender(socket) = PacketSender::new()?;
         // A small backlog is enough for a slow reader.
@@ -148,6 +171,7 @@ const WHO_TALKS: [SockFilter; 17] = [
     instruction(libc::BPF_RET | libc::BPF_K, 0),
 ];
 const JUMP_IF_SET: u16 = (libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K) as u16;
+const JUMP_IF_GREATER: u16 = (libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K) as u16;
 /// FIN, SYN and RST.
 const BEGINS_OR_ENDS: u32 = 7;
 

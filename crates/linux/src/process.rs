@@ -9,6 +9,12 @@ pub fn pids() -> impl Iterator<Item = u32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
+/// Whether there is such a process, and it has not exited.
+pub fn is_alive(pid: u32) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    stat_field::<char>(&stat, 3).is_some_and(|state| state != 'Z')
+}
+
 /// A field of `/proc/PID/stat` by its number in proc_pid_stat(5), from 3 on. Field 2 is the program's name in
 /// parentheses, which may hold any character.
 pub fn stat_field<T: FromStr>(stat: &str, number: usize) -> Option<T> {

@@ -29,7 +29,7 @@ use thiserror::Error;
 use weft_wire::{MacAddr, Network};
 
 use crate::bridge::{note, set_router_port};
-use crate::links::{checked, info_of, is_kind};
+use crate::links::{checked, info_of, is_kind, name_of};
 use crate::netlink::{NetlinkResultExt, attribute};
 use crate::ownership::is_marked;
 use crate::{Netlink, NetlinkError, fdb};
@@ -61,6 +61,16 @@ pub enum VxlanError {
         "there is a VXLAN {0} that weft did not make: choose another name with --vxlan, or remove it with `ip link delete {0}` if nobody needs it"
     )]
     Foreign(String),
+    /// Another VXLAN listens on the port.
+    #[error(
+        "the VXLAN {link} holds UDP port {port}: remove it with `ip link delete {link}` if nobody needs it, or choose another --fastdp-port"
+    )]
+    PortHeld {
+        /// That device.
+        link: String,
+        /// The port.
+        port: u16,
+    },
 }
 
 /// Creates the device as a port of the bridge, or reconfigures an existing one, and returns its link index. The
@@ -90,8 +100,28 @@ pub async fn ensure_vxlan(
     netlink.set_master(name, bridge).await?;
     let index = netlink.link_index(name).await?;
     set_router_port(netlink, name, false).await?;
-    netlink.set_up(name).await?;
-    Ok(index)
+    let Err(error) = netlink.set_up(name).await else {
+        return Ok(index);
+    };
+    let port = config.port;
+    let mut others = at_port(netlink, port).await?.into_iter();
+    Err(match others.find(|other| other != name) {
+        Some(link) if error.errno() == Some(Errno::EADDRINUSE) => {
+            VxlanError::PortHeld { link, port }
+        }
+        Some(_) | None => error.into(),
+    })
+}
+
+/// The names of all VXLAN devices with this UDP port.
+async fn at_port(netlink: &Netlink, port: u16) -> Result<Vec<String>, NetlinkError> {
+    let has_port = |link: &&LinkMessage| {
+        let parts = attribute!(info_of(link), LinkInfo::Data(InfoData::Vxlan(parts)) => parts);
+        parts.is_some_and(|parts| parts.contains(&InfoVxlan::Port(port)))
+    };
+    let links = netlink.all_links().await?;
+    let found = links.iter().filter(has_port);
+    Ok(found.map(|link| name_of(link).to_owned()).collect())
 }
 
 /// Whether there is such a device, as it should be.
