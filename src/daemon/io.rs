@@ -43,6 +43,8 @@ pub(crate) struct Waiting {
     pub(super) conditions: Vec<(Condition, oneshot::Sender<()>)>,
     /// Whether the resolver has yet to say how its last plan went.
     resolver: bool,
+    /// What it said then, as far as that has not passed.
+    resolver_trouble: Vec<String>,
     /// Reachable and known peers, as last reported to the service manager.
     manager: Option<(usize, usize)>,
 }
@@ -161,14 +163,27 @@ impl Io {
         }
     }
 
-    /// Which clients cannot reach the resolver, once after each change of the bridges.
-    pub(super) fn resolver_trouble(&mut self) -> Vec<String> {
+    /// Which clients cannot reach the resolver, once after each change of the bridges, and which can again.
+    pub(super) fn resolver_trouble(&mut self) -> Vec<Input> {
         let settled = self
             .resolver
             .as_ref()
             .filter(|resolver| self.waiting.resolver && resolver.is_settled());
         self.waiting.resolver &= settled.is_none();
-        settled.map(Resolver::trouble).unwrap_or_default()
+        let now = self
+            .resolver
+            .as_ref()
+            .map(Resolver::trouble)
+            .unwrap_or_default();
+        let shown = &mut self.waiting.resolver_trouble;
+        let passed = shown.iter().filter(|it| !now.contains(it)).cloned();
+        let mut inputs: Vec<Input> = passed.map(Input::WarningOver).collect();
+        shown.retain(|it| now.contains(it));
+        if settled.is_some() {
+            inputs.extend(now.iter().cloned().map(Input::Warning));
+            *shown = now;
+        }
+        inputs
     }
 
     /// Reports the status to the service manager, if there is one.

@@ -234,7 +234,7 @@ impl Daemon {
                 format!("this host does not have the address {ip} any more"),
             ));
         }
-        inputs.extend(self.io.resolver_trouble().into_iter().map(Input::Warning));
+        inputs.extend(self.io.resolver_trouble());
         inputs.push(Input::HostName(Nickname::new(&host_name())));
         let mut entropy = [0; 32];
         match getrandom::fill(&mut entropy) {

@@ -77,6 +77,7 @@ impl Peer {
             Input::Setting(setting, new) => self.on_setting(setting, *new, now),
             Input::HostName(name) => self.on_host_name(name, now),
             Input::Warning(warning) => self.warnings.add(warning),
+            Input::WarningOver(warning) => self.warnings.remove(&warning),
             Input::Cancel(ticket) => {
                 self.outbox.cancel(ticket);
                 if self.allocations.remove(&ticket).is_some() {

@@ -60,6 +60,8 @@ pub enum Input {
     Entropy([u8; 32]),
     /// A fault of the host that the status is to show from now on.
     Warning(String),
+    /// Such a fault has passed.
+    WarningOver(String),
     /// The caller of a command has gone away.
     Cancel(Ticket),
 }

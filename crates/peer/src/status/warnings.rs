@@ -39,6 +39,11 @@ impl Warnings {
         }
     }
 
+    /// No longer shows a warning that was added.
+    pub(crate) fn remove(&mut self, warning: &str) {
+        self.lasting.retain(|other| other != warning);
+    }
+
     /// Logs that a container's name is refused, unless that was logged lately.
     pub(crate) fn log_refused_name(
         &mut self,
