@@ -56,6 +56,8 @@ pub enum Entry {
         container: String,
         /// The container's address.
         addr: IpAddr,
+        /// Whether a reverse lookup of that address gives this name first.
+        primary: bool,
     },
     /// A MAC that is on its host, in this network, and how that is known.
     Mac(Network, MacAddr, Binding),
@@ -148,6 +150,7 @@ impl Entry {
                 fqdn,
                 container,
                 addr,
+                ..
             } => Topic::Name {
                 fqdn: fqdn.clone(),
                 container: container.clone(),
@@ -207,6 +210,7 @@ impl Entry {
                 fqdn,
                 container,
                 addr,
+                primary: fields.find("primary") == Some("1"),
             },
             Topic::Mac(network, mac) => Self::Mac(network, mac, Binding::parse(&fields)?),
             Topic::Network(network) => Self::Network(network),
@@ -224,6 +228,7 @@ impl Entry {
             Self::Peer(info) => info.to_string(),
             Self::Link(_, link) => link.to_string(),
             Self::Ring(_, digest) => format!("digest={digest}"),
+            Self::Name { primary: true, .. } => "primary=1".to_owned(),
             Self::Name { .. } | Self::Network(_) => String::new(),
             Self::Mac(_, _, binding) => binding.to_string(),
             Self::Password(_, password) => password.to_string(),

@@ -123,6 +123,7 @@ fn a_restart_with_more_than_fits_a_message_withdraws_nothing() {
         fqdn: format!("{:016x}", u64::from(n).wrapping_mul(0x9e37_79b9_7f4a_7c15)),
         container: format!("{:016x}", u64::from(n).wrapping_mul(0xd6e8_feb8_6659_fd93)),
         addr: (n + 0x0a20_0000).to_be_bytes().into(),
+        primary: false,
     };
     let names: Vec<Entry> = (0..6000).map(many).collect();
     let mut switch = Switch::new();

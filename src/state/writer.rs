@@ -138,7 +138,7 @@ impl Worker {
             };
         }
         if let Some(names) = names {
-            self.state.names = names.own().map(NameState::from).collect();
+            self.state.names = names.own_primary_first().map(NameState::from).collect();
         }
     }
 

@@ -365,6 +365,7 @@ fn gossip_corpus() -> Vec<Vec<u8>> {
         fqdn: "web.weft.local.".to_owned(),
         container: "c1".to_owned(),
         addr: [10, 32, 0, 1].into(),
+        primary: true,
     };
     let (key, value) = name.encode().expect("an entry");
     vec![

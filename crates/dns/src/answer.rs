@@ -540,7 +540,11 @@ mod tests {
             .iter()
             .map(|r| r.data().to_string())
             .collect();
-        assert_eq!(names, ["db.weft.local.", "web.weft.local."], "in one order");
+        assert_eq!(
+            names,
+            ["web.weft.local.", "db.weft.local."],
+            "the one that it got first, first"
+        );
         let six = format!("1.{}0.0.d.f.ip6.arpa.", "0.".repeat(27));
         assert_eq!(
             asked(&six, RecordType::PTR).answers()[0].data().to_string(),

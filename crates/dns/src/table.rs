@@ -4,7 +4,7 @@
 //! another's names. The table is designed to be cloned after every change: a clone shares nearly all data with the
 //! original (see [`Shards`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -94,6 +94,8 @@ pub struct NameTable {
     us: PeerName,
     names: Shards<Name, Entry>,
     addresses: Shards<IpAddr, Records>,
+    /// Those records of `addresses` whose names come first in a reverse lookup.
+    primary: Shards<IpAddr, Records>,
     counts: BTreeMap<PeerName, usize>,
     fixed: Arc<FixedNames>,
 }
@@ -122,6 +124,7 @@ impl NameTable {
             us,
             names: Shards::new(),
             addresses: Shards::new(),
+            primary: Shards::new(),
             counts: BTreeMap::new(),
             fixed: Arc::default(),
         }
@@ -132,7 +135,8 @@ impl NameTable {
         self.fixed = names;
     }
 
-    /// Adds a local record. Returns it if it is new, so that it can be published.
+    /// Adds a local record. Returns it if it is new, so that it can be published. It is primary unless
+    /// its address has a primary local record.
     pub fn add_own(
         &mut self,
         name: Name,
@@ -145,13 +149,47 @@ impl NameTable {
             origin: self.us,
             addr,
         };
+        let mut primary = self.primary.find(&addr).into_iter().flatten();
+        let is_first = !primary.any(|other| other.origin == self.us);
         match self.insert(record.clone()) {
-            Ok(added) => Ok(added.then_some(record)),
+            Ok(false) => Ok(None),
+            Ok(true) => {
+                self.set_primary(&record, is_first);
+                Ok(Some(record))
+            }
             Err(Full) => Err(AddError::TooMany {
                 name: record.name,
                 limit: Self::MAX_PER_ORIGIN,
             }),
         }
+    }
+
+    /// Says whether a record is the primary one of its address at its origin; returns whether that is news.
+    pub fn set_primary(&mut self, record: &Record, is_primary: bool) -> bool {
+        let is_news = self.is_primary(record) != is_primary && self.contains(record);
+        if is_news {
+            self.primary.change(&record.addr, |records| {
+                if is_primary {
+                    put(records, &Arc::new(record.clone()));
+                } else {
+                    take(records, record);
+                }
+                !records.is_empty()
+            });
+        }
+        is_news
+    }
+
+    /// Whether a record's name comes first in a reverse lookup.
+    pub fn is_primary(&self, record: &Record) -> bool {
+        let primary = self.primary.find(&record.addr);
+        primary.is_some_and(|records| search(records, record).is_ok())
+    }
+
+    /// Our own records, the primary ones first: added in this order, the same ones are primary again.
+    pub fn own_primary_first(&self) -> impl Iterator<Item = &Record> {
+        let (primary, others): (Vec<_>, Vec<_>) = self.own().partition(|it| self.is_primary(it));
+        primary.into_iter().chain(others)
     }
 
     /// Removes the matching local records, and returns them so that they can be withdrawn.
@@ -229,14 +267,17 @@ impl NameTable {
         addresses
     }
 
-    /// All names of an address, each once, in order; none if no container has a name for it.
+    /// All names of an address, each once: primary ones, then the others in order; none if no container has a name for it.
     pub fn reverse(&self, addr: IpAddr) -> Vec<Name> {
-        let records = self.addresses.find(&addr).into_iter().flatten();
-        let names = records.map(|record| &record.name);
+        let records = [&self.primary, &self.addresses].map(|by_address| by_address.find(&addr));
+        let names = records
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|record| &record.name);
         let names = self.fixed.reverse(addr).into_iter().chain(names);
-        let mut names: Vec<Name> = names.cloned().collect();
-        names.dedup();
-        names
+        let mut seen = BTreeSet::new();
+        names.filter(|name| seen.insert(*name)).cloned().collect()
     }
 
     /// Whether there are records of this name, or of names under it.
@@ -300,6 +341,7 @@ impl NameTable {
         if !self.contains(record) {
             return false;
         }
+        self.set_primary(record, false);
         self.names.change(&record.name, |entry| {
             take(&mut entry.records, record);
             entry.is_used()
@@ -395,12 +437,32 @@ fn hash(record: &Record) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use proptest::prelude::*;
 
     use super::*;
     use crate::Domain;
+
+    #[test]
+    fn the_name_that_an_address_got_first_comes_first_in_reverse() {
+        let mut table = NameTable::new(PeerName::from_bytes([2; 6]));
+        for text in ["db", "app", "store"] {
+            table.add_own(name(text), "c1", addr(1)).unwrap();
+        }
+        let expected = ["db", "app", "store"].map(name);
+        assert_eq!(table.reverse(addr(1)), expected);
+        let mut restored = NameTable::new(table.us);
+        for record in table.own_primary_first() {
+            restored
+                .add_own(record.name.clone(), "c1", record.addr)
+                .unwrap();
+        }
+        assert_eq!(restored.reverse(addr(1)), expected);
+        table.remove_own(&Filter {
+            name: Some(name("db")),
+            ..Filter::default()
+        });
+        assert_eq!(table.reverse(addr(1)), ["app", "store"].map(name));
+    }
 
     #[test]
     fn a_name_stands_for_all_addresses_of_all_peers() {

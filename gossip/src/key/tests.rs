@@ -109,6 +109,7 @@ fn entries_others_could_not_read_are_not_encoded() {
         fqdn,
         container: "c".into(),
         addr: [10, 32, 0, 1].into(),
+        primary: false,
     };
     let long = name("x".repeat(MAX_KEY)).encode();
     assert!(matches!(long, Err(EncodeEntryError::KeyTooLong(_))));
@@ -209,6 +210,7 @@ fn entry() -> impl Strategy<Value = Entry> {
                 fqdn,
                 container,
                 addr,
+                primary: addr.is_ipv4(),
             }
         }),
         mac_entry(),

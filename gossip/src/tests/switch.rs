@@ -52,6 +52,7 @@ pub(super) fn record(fqdn: &str, n: u8) -> Entry {
         fqdn: format!("{fqdn}.weft.local."),
         container: "0123456789ab".into(),
         addr: [10, 32, 0, n].into(),
+        primary: false,
     }
 }
 

@@ -83,7 +83,7 @@ impl Restarts {
                 .any(|other| other == name.as_str().trim_end_matches('.'))
         };
         let own = names
-            .own()
+            .own_primary_first()
             .filter(|record| record.container == container && !is_of_engine(&record.name));
         self.suspended.extend(own.map(NameState::from));
     }

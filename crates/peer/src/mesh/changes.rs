@@ -46,7 +46,8 @@ impl Mesh {
                 fqdn,
                 container,
                 addr,
-            } => self.on_name(peer, &fqdn, container, addr),
+                primary,
+            } => self.on_name(peer, &fqdn, container, addr, primary),
             Entry::Mac(network, mac, binding) => {
                 self.on_binding(peer, (network, mac), &binding, now);
             }
@@ -74,6 +75,7 @@ impl Mesh {
                 fqdn,
                 container,
                 addr,
+                ..
             } => self.on_name_gone(peer, &fqdn, &container, addr),
             Entry::Mac(network, mac, _) => {
                 self.withdraw_mac((network, mac), Location::Peer(peer), now)

@@ -297,7 +297,7 @@ fn begin_gossip(
     now: Instant,
 ) -> Result<Gossip, StartError> {
     let own = [Entry::Peer(settings.info.clone())].into_iter();
-    let names = names.own().map(names::entry);
+    let names = names.own().map(|record| names::entry(record, names));
     let macs = settings.mac_gossip.then(|| macs.entries());
     let all = own.chain(names).chain(published.values().cloned());
     let all = all.chain(macs.into_iter().flatten()).collect();

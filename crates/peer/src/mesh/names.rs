@@ -4,18 +4,19 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use tracing::debug;
-use weft_dns::{AddError, Filter, Name, Record};
+use weft_dns::{AddError, Filter, Name, NameTable, Record};
 use weft_gossip::Entry;
 use weft_wire::PeerName;
 
 use super::{Event, Mesh, Trouble};
 
 /// The gossip entry for a name.
-pub(crate) fn entry(record: &Record) -> Entry {
+pub(crate) fn entry(record: &Record, names: &NameTable) -> Entry {
     Entry::Name {
         fqdn: record.name.to_string(),
         container: record.container.clone(),
         addr: record.addr,
+        primary: names.is_primary(record),
     }
 }
 
@@ -32,7 +33,7 @@ impl Mesh {
         now: Instant,
     ) -> Result<(), AddError> {
         if let Some(record) = self.names.add_own(name, container, addr)? {
-            self.gossip_entry(&entry(&record), now);
+            self.gossip_entry(&entry(&record, &self.names), now);
             self.own_names_changed();
         }
         Ok(())
@@ -42,7 +43,8 @@ impl Mesh {
     pub(crate) fn remove_names(&mut self, filter: &Filter, now: Instant) -> usize {
         let removed = self.names.remove_own(filter);
         for record in &removed {
-            self.gossip.withdraw(&entry(record).topic(), now);
+            self.gossip
+                .withdraw(&entry(record, &self.names).topic(), now);
         }
         if !removed.is_empty() {
             self.own_names_changed();
@@ -70,6 +72,7 @@ impl Mesh {
         fqdn: &str,
         container: String,
         addr: IpAddr,
+        primary: bool,
     ) {
         let Some(name) = self.name_in_domain(origin, fqdn) else {
             return;
@@ -80,8 +83,10 @@ impl Mesh {
             origin,
             addr,
         };
-        match self.names.set(record) {
-            Ok(is_new) => self.have_names_changed |= is_new,
+        match self.names.set(record.clone()) {
+            Ok(is_new) => {
+                self.have_names_changed |= is_new | self.names.set_primary(&record, primary);
+            }
             Err(error) => self.events.push_back(Trouble::from(error).into()),
         }
     }
