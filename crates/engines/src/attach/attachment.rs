@@ -325,7 +325,7 @@ impl<'a> Attachment<'a> {
         }
     }
 
-    /// Registers all names for these addresses concurrently; returns each result.
+    /// Registers all names for these addresses; returns each result.
     async fn register(&self, addresses: &[Cidr]) -> Vec<(String, Result<(), CallError>)> {
         if self.network.domain.is_none() || !self.wanted.dns || addresses.is_empty() {
             return Vec::new();
@@ -342,7 +342,11 @@ impl<'a> Attachment<'a> {
             let done = try_join_all(addresses.iter().map(add)).await.map(drop);
             (name, done)
         };
-        join_all(names.into_iter().map(one)).await
+        // A reverse lookup gives the name first that was registered first.
+        let mut names = names.into_iter();
+        let mut results = join_all(names.next().map(one)).await;
+        results.extend(join_all(names.map(one)).await);
+        results
     }
 
     /// The container's existing names, which also apply to an additional address.

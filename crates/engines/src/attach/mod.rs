@@ -28,12 +28,15 @@ mod relabel;
 pub mod target;
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::time::Duration;
 
 use weft_api::policy::is_health_only;
 use weft_api::service::HEALTH_LABEL;
-use weft_api::{CallError, Cidr, Client, restart};
+use weft_api::{CallError, Cidr, Client, ContainerId, restart};
+use weft_linux::Netlink;
 use weft_linux::netns::NetNs;
+use weft_linux::ports::NotedPorts;
 use weft_wire::NetworkKey;
 
 use self::obtain::Obtained;
@@ -48,6 +51,8 @@ pub use ifname::{HOST_PREFIX, IFNAME, ifname};
 
 /// The prefix of the ids of CNI attachments, which distinguishes them from Docker's container ids.
 pub(crate) const CNI_PREFIX: &str = "cni:";
+/// How long to wait for another process that is attaching the same container.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a container is attached.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,8 +160,12 @@ pub async fn attach_found(
     options: &AttachOptions,
 ) -> Result<Attached, AttachError> {
     let ns = foreign_namespace(target, container)?;
+    let _alone = lock(ns).await;
     let held = Obtained::begin(client, &container.id);
     let (network, held) = tokio::try_join!(client.network(), held)?;
+    if held.held_any() {
+        remove_stale_ports(&container.id, ns).await;
+    }
     if let (Some(name), None, true) = (&options.name, &network.domain, options.dns) {
         return Err(AttachError::NoDns(name.clone()));
     }
@@ -185,7 +194,14 @@ pub async fn attach_found(
     }
     let docker = container.docker.as_ref();
     let given = || match docker.zip(network.domain.as_ref()) {
-        Some((docker, domain)) => names::of_container(docker, domain),
+        Some((docker, domain)) => {
+            let (mut all, primary) = (
+                names::of_container(docker, domain),
+                names::primary(docker, domain),
+            );
+            all.sort_by_key(|name| Some(name) != primary.as_ref());
+            all
+        }
         None => Vec::new(),
     };
     let names = match &options.name {
@@ -237,6 +253,28 @@ pub async fn attach_found(
         names: attachment.names,
         notes: attachment.notes,
     })
+}
+
+/// Keeps other processes from attaching the same container meanwhile. The wait is bounded, since the container itself
+/// can take the lock.
+async fn lock(ns: &NetNs) -> Option<File> {
+    let taken = async {
+        loop {
+            match ns.try_lock() {
+                Ok(None) => tokio::time::sleep(Duration::from_millis(10)).await,
+                done => return done.ok().flatten(),
+            }
+        }
+    };
+    tokio::time::timeout(LOCK_TIMEOUT, taken).await.ok()?
+}
+
+/// Deletes the interfaces in namespaces that the container has left. If this fails, they go with those namespaces.
+async fn remove_stale_ports(id: &ContainerId, present: &NetNs) {
+    let Ok(links) = Netlink::new() else { return };
+    if let Ok(ports) = NotedPorts::list(&links, id.as_str()).await {
+        let _ = ports.remove_stale(&links, Some(present)).await;
+    }
 }
 
 /// What Docker does not know of a container that it may restart.

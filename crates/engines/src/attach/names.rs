@@ -25,6 +25,17 @@ pub fn of_container(docker: &DockerNames, domain: &str) -> Vec<String> {
     names
 }
 
+/// The name of [`of_container`] that a reverse lookup should give first: the host name, as Kerberos, Hadoop and the
+/// grants of databases expect, or else the container's name. It must be registered before the others.
+pub(crate) fn primary(docker: &DockerNames, domain: &str) -> Option<String> {
+    let own = DockerNames {
+        name: docker.name.clone(),
+        hostname: docker.hostname.clone(),
+        ..DockerNames::default()
+    };
+    plain(&own, domain).pop()
+}
+
 /// The names of a container that another Compose project may have too: its service, and the bare names that do not
 /// begin with its project.
 pub(crate) fn claims(docker: &DockerNames, domain: &str) -> BTreeSet<Claim> {
