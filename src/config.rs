@@ -214,7 +214,7 @@ pub(crate) fn mesh(args: &LaunchArgs, password: bool) -> Result<MeshConfig, Conf
             .iter()
             .map(|peer| peer.parse())
             .collect::<Result<_, _>>()?,
-        resume: !args.no_resume,
+        resume: args.resumes(),
     })
 }
 

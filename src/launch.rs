@@ -18,6 +18,7 @@ use tracing::warn;
 use weft_api::Report;
 use weft_api::client::Client;
 use weft_cli::commands::launch::{LogFormat, Password};
+use weft_cli::weave_name::is_heir;
 use weft_cli::{GlobalArgs, LaunchArgs, exit};
 use weft_linux::executor::block_on;
 use weft_router::Target;
@@ -32,6 +33,7 @@ use crate::program::{
 };
 use crate::start::{self, AlreadyRunning};
 use crate::state::{Launched, make_directory};
+use crate::{proxy, revival};
 
 const LOG: &str = "weft.log";
 /// How long the router may take to answer after it was started.
@@ -47,6 +49,10 @@ pub(crate) const LAST_WORDS: &str = "weft: error: ";
 pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> anyhow::Result<()> {
     hide_password(args)?;
     let password = args.identity.password()?;
+    if let Some(router) = revival::watched() {
+        revival::run(router, &global.socket, password.as_ref());
+        return Ok(());
+    }
     if args.kubernetes.kubernetes && password.is_none() && std::env::var_os(PASSWORD).is_some() {
         bail!(
             "{PASSWORD} is empty, so anybody could join the pods' network: put a password into the Secret `weft` (`weft password` makes one), or leave the variable out for an open network"
@@ -71,6 +77,9 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
             global.socket.display()
         ))
         .into());
+    }
+    if !args.takeover && !args.detached {
+        proxy::check_listeners(args, &global.socket)?;
     }
     let last = Launched::last(&args.host.state_dir).filter(|_| !args.no_resume);
     if password.is_none() && last.as_ref().is_some_and(|last| last.password) {
@@ -161,6 +170,11 @@ fn in_background(
     while started.elapsed() < START_TIMEOUT {
         if is_router(router.id(), &global.socket) {
             if let Some(report) = running(global) {
+                if is_heir(args.host.bridge.as_str()) && !args.weave.no_restart && !is_service() {
+                    let arranged = revival::arrange(router.id(), password);
+                    arranged
+                        .context("the router runs, but will not be started again after a crash")?;
+                }
                 return Ok(report);
             }
         }

@@ -3,7 +3,7 @@
 //! | module | |
 //! | --- | --- |
 //! | [`launch`], [`start`], `config` | `weft launch`: the arguments, the order of startup, background or foreground |
-//! | [`restart`], `handover` | `weft restart`, and how one router takes over from another |
+//! | [`restart`], `handover`, `revival` | `weft restart`, how one router takes over from another, and the start after a crash |
 //! | `daemon` | the event loop, which runs the peer, and TCP under its control connections |
 //! | `http`, `metrics` | the API's server side, and the status page |
 //! | [`state`], `survivors`, `machine_identity` | what survives a restart; `weft state` |
@@ -34,6 +34,7 @@ pub mod proxy;
 mod random;
 mod resolver;
 pub mod restart;
+mod revival;
 mod runtime_files;
 mod socket;
 pub mod start;

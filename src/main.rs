@@ -97,8 +97,7 @@ fn main() -> ExitCode {
             say(&global, &unused(&args, &asked.variables));
             let set = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
             say(&global, &variables::unknown(&Weft::command(), set));
-            args.host.no_plugin |= weave::is_off(args.weave.plugin.as_deref());
-            args.host.no_proxy |= weave::is_off(args.weave.proxy.as_deref());
+            args.follow_weave_net();
             args.settings = asked.settings;
             let launched = launch::launch(&global, &args, read_again);
             if launched.is_ok() && !args.foreground {
@@ -125,6 +124,7 @@ fn read_again() -> Result<LaunchArgs, String> {
     let Command::Launch(mut args) = asked.parsed.command else {
         return Err("this process was not started by `weft launch`".to_owned());
     };
+    args.follow_weave_net();
     args.settings = asked.settings;
     Ok(*args)
 }
@@ -163,23 +163,25 @@ fn called_by_docker(words: &[OsString]) -> Option<ExitCode> {
             Output::new(false).error(&why, None);
             return Some(exit::ERROR.into());
         }
-        let port = match weave_name::follow_docker_host(rest, |name| std::env::var_os(name)) {
-            Ok(port) => port,
+        let around = match weave_name::Surroundings::of(rest, |name| std::env::var_os(name)) {
+            Ok(around) => around,
             Err(why) => {
                 Output::new(false).error(&why, None);
                 return Some(exit::ERROR.into());
             }
         };
-        if let Some(note) = port.note {
+        if let Some(note) = around.note {
             Output::new(false).note(note);
         }
         let program = std::env::current_exe().unwrap_or_else(|_| "weft".into());
-        let mut command =
-            weave_name::command(program.as_os_str(), rest, |name| std::env::var_os(name));
+        let mut command = around.command(program.as_os_str(), rest);
         // `exec` returns only on error.
-        let error = anyhow::Error::from(command.args(port.words).exec());
+        let error = anyhow::Error::from(command.exec());
         Output::new(false).error(&with_causes(&error), None);
         return Some(exit::ERROR.into());
+    }
+    if let Some(name @ (weave::cni::NET | weave::cni::IPAM)) = called.to_str() {
+        return Some(weave::cni::run(name));
     }
     if called == runtime::NAME {
         return Some(runtime::run(rest));

@@ -199,6 +199,11 @@ pub(crate) fn docker_is_here() -> bool {
 /// Starts the plugin as a process that outlives us, as soon as there is Docker, and again when it ends.
 pub(crate) fn keep_running(router: PathBuf, host: &HostArgs, level: LogLevel) {
     let (plugin_socket, bridge) = (host.plugin_socket.clone(), host.bridge.clone());
+    let docker = host
+        .docker_socket
+        .0
+        .clone()
+        .filter(|socket| overrules_docker_host(socket));
     let watch = move || {
         while !docker_is_here() {
             std::thread::sleep(INSTALLED);
@@ -207,6 +212,9 @@ pub(crate) fn keep_running(router: PathBuf, host: &HostArgs, level: LogLevel) {
         loop {
             let started = Instant::now();
             let mut command = program(&router, &plugin_socket, level);
+            if let Some(socket) = &docker {
+                command.env("DOCKER_HOST", format!("unix://{}", socket.display()));
+            }
             if weave_name::is_heir(bridge.as_str()) {
                 weave_name::call(&mut command);
             }
@@ -228,6 +236,13 @@ pub(crate) fn keep_running(router: PathBuf, host: &HostArgs, level: LogLevel) {
     if let Err(error) = thread.spawn(watch) {
         warn!(%error, "Docker's network plugin is not started");
     }
+}
+
+/// Whether the plugin is to use this socket of Docker's rather than the `DOCKER_HOST` that it inherits: if that is no
+/// socket, or this one was chosen.
+fn overrules_docker_host(socket: &Path) -> bool {
+    let inherited = std::env::var("DOCKER_HOST").unwrap_or_default();
+    !inherited.starts_with("unix://") || socket != Path::new("/var/run/docker.sock")
 }
 
 fn program(router: &Path, plugin_socket: &Path, level: LogLevel) -> Command {

@@ -23,11 +23,11 @@ use tracing::{info, warn};
 use weft_api::Client;
 use weft_cli::commands::launch::{HostArgs, LogLevel};
 use weft_cli::weave::ProxyFlags;
-use weft_cli::{GlobalArgs, ProxyArgs};
-use weft_engines::docker::proxy::held_socket::HeldSocket;
+use weft_cli::{GlobalArgs, LaunchArgs, ProxyArgs};
 use weft_engines::docker::proxy::place::{self, Place};
 use weft_engines::docker::proxy::{
-    CreateOptions, Daemon, Endpoint, HostNames, Listener, Proxy, TlsFiles, socket_beside,
+    CreateOptions, Daemon, Endpoint, HostNames, Listener, Proxy, TlsFiles, own_socket,
+    socket_beside,
 };
 use weft_engines::docker::runtime::late::is_any_left;
 use weft_engines::docker::setup::{DAEMON_JSON, settings};
@@ -70,9 +70,9 @@ pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
         let mut stop = signal(SignalKind::terminate()).context("cannot wait for a signal")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for a signal")?;
         for path in paths {
-            let further = HeldSocket::bind(&path)?;
+            let (further, docker) = (place::listen(&path, &docker)?, docker.clone());
             info!(at = %path.display(), "serving Docker's API");
-            let serve = Arc::clone(&proxy).serve_at(further, move || HeldSocket::bind(&path));
+            let serve = Arc::clone(&proxy).serve_at(further, move || place::listen(&path, &docker));
             tokio::spawn(async {
                 if let Err(error) = serve.await {
                     warn!(%error, "no longer serving Docker's API at this address");
@@ -175,6 +175,31 @@ fn tls_files(flags: &ProxyFlags) -> anyhow::Result<Option<TlsFiles>> {
 pub(crate) fn expected_socket(args: &HostArgs, router: &Path) -> Option<PathBuf> {
     let docker = args.docker_socket.0.as_ref().filter(|_| !args.no_proxy)?;
     is_wanted(docker).then(|| socket_beside(router))
+}
+
+/// Fails if the proxy of a router with these arguments could not listen, while whoever launches it can still be told.
+pub(crate) fn check_listeners(args: &LaunchArgs, router: &Path) -> anyhow::Result<()> {
+    let flags = &args.weave.proxy_flags;
+    if expected_socket(&args.host, router).is_none() {
+        return Ok(());
+    }
+    create_options(flags)?;
+    for at in &flags.docker_host {
+        match at.parse()? {
+            Endpoint::Tcp(address) => {
+                let tls = tls_files(flags)?;
+                // The last router's proxy may still have the port, and is about to be replaced.
+                if !place::is_taken(&socket_beside(router)) {
+                    executor::block_on(Listener::open(address, tls.as_ref()))??;
+                }
+            }
+            Endpoint::Unix(path) if path.exists() && !own_socket::is_own(&path) => {
+                return Err(own_socket::foreign(&path));
+            }
+            Endpoint::Unix(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// Whether there is a Docker for the proxy; where it is elsewhere, that is not known.

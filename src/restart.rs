@@ -16,6 +16,7 @@ use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use weft_api::Client;
 use weft_cli::commands::launch::greeting;
+use weft_cli::weave_name::REVIVED;
 use weft_cli::{GlobalArgs, relaunch};
 use weft_linux::descriptors::trusted_peer;
 use weft_linux::executor::block_on;
@@ -45,7 +46,13 @@ pub struct RestartArgs {
 }
 
 /// The variables that say how a process was started, and are no settings.
-const OF_PROCESS: [&str; 4] = ["WEFT_ARGS", "WEFT_FOREGROUND", DETACHED, STANDING_BY];
+const OF_PROCESS: [&str; 5] = [
+    "WEFT_ARGS",
+    "WEFT_FOREGROUND",
+    DETACHED,
+    STANDING_BY,
+    REVIVED,
+];
 
 /// Runs `weft restart`. `definition` is that of the whole command line.
 ///

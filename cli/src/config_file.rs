@@ -92,7 +92,8 @@ fn key(arg: &Arg) -> Option<String> {
     if arg.is_positional() {
         return Some(arg.get_id().as_str().to_owned());
     }
-    arg.get_long().map(str::to_owned)
+    let short = || arg.get_short().map(String::from);
+    arg.get_long().map(str::to_owned).or_else(short)
 }
 
 /// A value as it would be typed, or several.

@@ -9,7 +9,7 @@ pub(crate) const LAUNCH: &str = "launch";
 /// What weft.service gives `weft launch` as arguments.
 const ARGS: &str = "WEFT_ARGS";
 /// Variables that belong to no flag.
-const OTHERS: [&str; 8] = [
+const OTHERS: [&str; 11] = [
     ARGS,
     "WEFT_CALLED_AS_WEAVE",
     "WEFT_CIDR",
@@ -17,7 +17,10 @@ const OTHERS: [&str; 8] = [
     "WEFT_NETWORK",
     "WEFT_NO_MULTICAST_ROUTE",
     "WEFT_NO_REWRITE_HOSTS",
+    "WEFT_REVIVED",
     "WEFT_RUNC",
+    "WEFT_WATCHED",
+    "WEFT_WITHOUT_DNS",
 ];
 /// Prefixes of the variables that Kubernetes sets for a service named `weft`, and that tests set.
 const NOT_MEANT_FOR_US: [&str; 4] = ["WEFT_SERVICE_", "WEFT_PORT_", "WEFT_TEST_", "WEFT_RELEASED"];

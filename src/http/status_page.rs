@@ -159,7 +159,9 @@ struct Answer {
 
 /// Serves the cached response while it is fresh. Requests that arrive while one is being built wait for it.
 async fn recent(State(recent): State<Recent>, request: Request, next: Next) -> Response {
-    let page = request.uri().path().to_owned();
+    // No answer depends on what a query says, but one may be refused for having any.
+    let mark = request.uri().query().map_or("", |_| "?");
+    let page = format!("{}{mark}", request.uri().path());
     let mut answers = recent.lock().await;
     answers.retain(|(_, answer)| answer.made.elapsed() < CACHE_LIFETIME);
     if let Some((_, answer)) = answers.iter().find(|(of, _)| *of == page) {

@@ -2,13 +2,13 @@
 //!
 //! Anyone who can reach the port may read. It allows no changes, since it has no access control.
 
-use axum::extract::{Path, State};
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
+use std::net::IpAddr;
+
+use axum::extract::{Path, RawQuery, State};
 use axum::routing::get;
 use axum::{Json, Router};
-use serde_json::Value;
-use weft_api::Report;
+use serde_json::{Value, json};
+use weft_api::{Cidr, Report};
 use weft_cli::{Paint, status, weave, weave_name};
 use weft_peer::Failure;
 
@@ -24,7 +24,10 @@ pub(crate) fn pages(daemon: Handle) -> Router {
         })
     };
     Router::new()
-        .route("/status", text(|report| Some(weave::overview(report))))
+        .route(
+            "/status",
+            text(|report| Some(weave::status::overview(report))),
+        )
         .route("/status/{part}", get(part))
         .route("/report", get(report))
         .route("/metrics", get(metrics))
@@ -40,7 +43,23 @@ pub(crate) fn pages(daemon: Handle) -> Router {
             "/ipinfo/defaultsubnet",
             text(|report| Some(report.network.default_subnet?.to_string())),
         )
-        .route("/ip/{container}", get(addresses))
+        .route(
+            "/dns-address-port",
+            text(|report| Some(report.dns.as_ref()?.addresses.first()?.to_string())),
+        )
+        .route(
+            "/proxyaddrs",
+            text(|_| Some(weave::proxy_addresses()?.join("\n") + "\n")),
+        )
+        // It names what keeps routes in step with the ring, which weft has no need of.
+        .route(
+            "/ipinfo/tracker",
+            text(|report| report.ipam.as_ref().map(|_| "\n".to_owned())),
+        )
+        .route("/ring", get(ring))
+        .route("/ip", get(owned))
+        .route("/ip/{container}", get(in_default_subnet))
+        .route("/ip/{container}/{addr}/{prefix}", get(in_subnet))
         .fallback(async || {
             Refusal(
                 Failure::missing("this port is read-only")
@@ -55,26 +74,65 @@ async fn part(State(daemon): State<Handle>, Path(part): Path<String>) -> Reply<S
     let router = &report.router;
     match part.as_str() {
         "targets" => Ok(status::targets(&router.targets)),
-        "connections" => Ok(status::connections(&router.connections, Paint::Plain)),
+        "connections" => Ok(weave::status::connections(&router.connections)),
         "peers" => Ok(status::peers(&router.peers, Paint::Plain)),
         "dns" => Ok(report.dns.as_ref().map(status::names).unwrap_or_default()),
-        "ipam" => Ok(status::pools(&report, Paint::Plain)),
+        "ipam" => Ok(weave::status::ipam(&report)),
         other => Err(Failure::missing(format!("the status has no part {other}")).into()),
     }
 }
 
-async fn report(State(daemon): State<Handle>) -> Reply<Json<Value>> {
+async fn report(State(daemon): State<Handle>, RawQuery(query): RawQuery) -> Reply<Json<Value>> {
+    if query.is_some() {
+        // Loops in a template would let any local user keep the router busy.
+        let refusal = Failure::bad("this port fills in no templates");
+        return Err(refusal
+            .hint("use `weave report -f`, or read the JSON")
+            .into());
+    }
     let report = super::report(&daemon).await?;
     Ok(Json(weave::report(&report)))
 }
 
-/// A container's addresses, separated by spaces.
-async fn addresses(State(daemon): State<Handle>, Path(container): Path<String>) -> Reply<Response> {
+/// Succeeds once the range is divided. Unlike Weave Net's, it does not bring that about.
+async fn ring(State(daemon): State<Handle>) -> Reply<()> {
     let report = super::report(&daemon).await?;
-    let id = weave_name::holder(&container);
-    let held = report
-        .holders()
-        .filter(|held| held.container.as_str() == id);
-    let cidrs: Vec<String> = held.map(|held| held.cidr.to_string()).collect();
-    Ok(([(header::CONTENT_TYPE, "text/plain")], cidrs.join(" ")).into_response())
+    let ipam = report
+        .ipam
+        .ok_or_else(|| Failure::missing("that part is switched off"))?;
+    if ipam.owners.is_empty() {
+        let refusal = Failure::unavailable("the range is not divided yet");
+        return Err(refusal.hint("run `weave prime`").into());
+    }
+    Ok(())
+}
+
+async fn owned(State(daemon): State<Handle>) -> Reply<Json<Value>> {
+    let all = weave::owned(&super::report(&daemon).await?).into_iter();
+    let all = all.map(|(id, cidrs)| json!({ "containerid": id, "addrs": cidrs }));
+    Ok(Json(json!({ "owned": Vec::from_iter(all) })))
+}
+
+async fn in_default_subnet(State(daemon): State<Handle>, Path(id): Path<String>) -> Reply<String> {
+    let report = super::report(&daemon).await?;
+    Ok(addresses(&report, &id, report.network.default_subnet))
+}
+
+async fn in_subnet(
+    State(daemon): State<Handle>,
+    Path((id, addr, prefix)): Path<(String, IpAddr, u8)>,
+) -> Reply<String> {
+    let subnet = Cidr::new(addr, prefix).map_err(|error| Failure::bad(error.to_string()))?;
+    Ok(addresses(&super::report(&daemon).await?, &id, Some(subnet)))
+}
+
+/// A container's addresses in a subnet, separated by spaces.
+fn addresses(report: &Report, container: &str, subnet: Option<Cidr>) -> String {
+    let is_it = |id: &str| weave_name::holder(id) == weave_name::holder(container);
+    let owned = weave::owned(report).into_iter();
+    let held = owned
+        .filter(|(id, _)| is_it(id))
+        .flat_map(|(_, cidrs)| cidrs);
+    let inside = held.filter(|cidr| subnet.is_none_or(|subnet| subnet.contains(cidr.addr())));
+    Vec::from_iter(inside.map(|cidr| cidr.to_string())).join(" ")
 }

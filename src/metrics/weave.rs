@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
-use weft_api::Report;
-use weft_api::report::Overlay;
+use weft_api::report::{Overlay, Pending};
+use weft_api::{Cidr, Report};
 
 use super::{Labels, Page, addresses, number, own_names};
 
@@ -27,27 +27,31 @@ pub(super) fn page(report: &Report, terminations: u64) -> Page {
     let used = [("local-used", ipam.active)];
     page.gauges("ips", "Number of IP addresses", "state", used);
     let all = ipam.range.size() as f64;
-    page.0.register(
-        "max_ips",
-        "Size of the range of addresses",
-        ConstGauge::new(all),
-    );
+    let size = ipam.range.size().min(i64::MAX as u128);
+    page.gauge("max_ips", "Size of the range of addresses", size);
     let gone = ipam.owners.iter().filter(|owner| !owner.reachable);
     let gone = addresses(gone);
-    page.0.register(
+    page.gauge(
         "ipam_unreachable_count",
         "Number of addresses owned by unreachable peers",
-        ConstGauge::new(gone as f64),
+        gone,
     );
     page.0.register(
         "ipam_unreachable_percentage",
         "Percentage of all addresses owned by unreachable peers",
         ConstGauge::new(gone as f64 / all * 100.0),
     );
+    let is_claim = |pending: &&Pending| pending.wants.parse::<Cidr>().is_ok();
+    let claims = ipam.pending.iter().filter(is_claim).count();
     page.gauge(
         "ipam_pending_allocates",
         "Number of pending address requests",
-        ipam.pending.len(),
+        ipam.pending.len() - claims,
+    );
+    page.gauge(
+        "ipam_pending_claims",
+        "Number of pending claims to an address",
+        claims,
     );
     page
 }
@@ -70,10 +74,11 @@ fn connections(page: &mut Page, report: &Report) {
     let family = Family::<Labels, Gauge>::default();
     for ((state, datapath, encryption), count) in counts {
         let encryption = if encryption { "yes" } else { "" };
+        // Sorted, as in Weave Net, for scripts that match whole lines.
         let labels = vec![
+            ("encryption", encryption.to_owned()),
             ("state", state.to_string()),
             ("type", datapath.to_owned()),
-            ("encryption", encryption.to_owned()),
         ];
         family.get_or_create(&labels).set(number(count));
     }

@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use weft_api::routes;
 use weft_engines::docker::proxy::{Daemon, socket_beside};
 use weft_engines::docker_client::{DockerError, socket};
-use weft_linux::attach::inspect;
-use weft_linux::netns::NetNs;
 
 use crate::caller::{Caller, Done};
+use crate::weave::ProxyFlags;
+use crate::weave_name;
 
 /// Make `docker run` put containers on the network: `eval $(weft env)`
 ///
@@ -67,15 +67,8 @@ pub(super) async fn config(caller: &mut Caller) -> Done {
 }
 
 pub(super) async fn docker_bridge_ip(caller: &mut Caller) -> Done {
-    let bridges = inspect(&NetNs::current()?, DOCKER_BRIDGE)
-        .await
-        .unwrap_or_default()
-        .into_iter()
-        .filter(|view| view.name == DOCKER_BRIDGE);
-    let mut addresses = bridges.flat_map(|view| view.addresses);
-    let (ip, _) = addresses
-        .find(|(addr, _)| addr.is_ipv4())
-        .context("there is no bridge docker0 with an IPv4 address on this host")?;
+    let ip = weave_name::docker_bridge_address().await;
+    let ip = ip.context("there is no bridge docker0 with an IPv4 address on this host")?;
     caller.show(&ip, |ip| format!("{ip}\n"))
 }
 
@@ -94,7 +87,15 @@ pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
     let now = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let (current, before) = (now(HOST), now(BEFORE));
     if restore {
-        return restored(&proxy, current.as_deref(), before);
+        // The proxy's TCP port is closed without a router, so only what was saved shows that the shell leads there.
+        let ours = current
+            .clone()
+            .filter(|_| weave_name::is_called() && before.is_some());
+        return restored(
+            &ours.unwrap_or_else(|| url(&proxy)),
+            current.as_deref(),
+            before,
+        );
     }
     // Only a router starts a proxy, so without one there is nothing to wait for.
     let timeout = match UnixStream::connect(router).await {
@@ -113,7 +114,14 @@ pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
             )
         });
     }
-    let mut env = led_to(&proxy, current.as_deref(), before);
+    let port = current
+        .as_deref()
+        .and_then(|current| tcp_address(&proxy, current));
+    let mut env = led_to(
+        port.unwrap_or_else(|| url(&proxy)),
+        current.as_deref(),
+        before,
+    );
     match Daemon(proxy).knows_runtime().await {
         Ok(true) => {}
         Ok(false) => env.notes.push(NO_RUNTIME.to_owned()),
@@ -135,8 +143,24 @@ async fn listens(proxy: &Path, timeout: Duration) -> io::Result<()> {
     }
 }
 
-fn led_to(proxy: &Path, current: Option<&str>, before: Option<String>) -> Env {
-    let ours = format!("unix://{}", proxy.display());
+fn url(socket: &Path) -> String {
+    format!("unix://{}", socket.display())
+}
+
+/// For `weave` in a shell that reaches Docker over TCP: the proxy's TCP address, if it has one.
+fn tcp_address(proxy: &Path, docker_host: &str) -> Option<String> {
+    let docker = docker_host
+        .strip_prefix("tcp://")
+        .filter(|_| weave_name::is_called())?;
+    let address = ProxyFlags::in_force(proxy)?
+        .addresses()
+        .find(|at| at.starts_with("tcp://"))?;
+    let host = docker.rsplit_once(':').map_or(docker, |(host, _)| host);
+    let host = weave_name::variable("PROXY_HOST").unwrap_or_else(|| host.to_owned());
+    Some(address.replace("//0.0.0.0:", &format!("//{host}:")))
+}
+
+fn led_to(ours: String, current: Option<&str>, before: Option<String>) -> Env {
     // If the variable already points to our proxy, keep the value saved earlier.
     let before = match current {
         Some(current) if current == ours => before,
@@ -157,9 +181,9 @@ fn led_to(proxy: &Path, current: Option<&str>, before: Option<String>) -> Env {
     }
 }
 
-fn restored(proxy: &Path, current: Option<&str>, before: Option<String>) -> anyhow::Result<Env> {
+fn restored(ours: &str, current: Option<&str>, before: Option<String>) -> anyhow::Result<Env> {
     ensure!(
-        current == Some(&format!("unix://{}", proxy.display())),
+        current == Some(ours),
         "nothing to restore: DOCKER_HOST does not lead to weft's proxy"
     );
     let shell = match &before {
@@ -175,7 +199,7 @@ fn restored(proxy: &Path, current: Option<&str>, before: Option<String>) -> anyh
 
 /// Advice for restoring a shell that points to this router's proxy, once that has stopped; none for other shells.
 pub(crate) fn restore_advice(router: &Path) -> Option<String> {
-    let ours = format!("unix://{}", socket_beside(router).display());
+    let ours = url(&socket_beside(router));
     (std::env::var(HOST).ok()? == ours).then(|| {
         let weft = if router == Path::new(routes::DEFAULT_SOCKET) {
             "weft".to_owned()
@@ -224,18 +248,15 @@ pub(crate) const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 const PROXY_TIMEOUT: Duration = Duration::from_secs(10);
 const NO_RUNTIME: &str = "dockerd does not know the runtime \"weft\" yet: containers get on the network a moment after they started; run `weft setup docker` once, and they are on it before";
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The bridge that Docker puts containers on.
-const DOCKER_BRIDGE: &str = "docker0";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const PROXY: &str = "/run/weft/docker.sock";
     const OURS: &str = "unix:///run/weft/docker.sock";
 
     fn shell(current: Option<&str>, before: Option<&str>) -> String {
-        led_to(Path::new(PROXY), current, before.map(str::to_owned)).shell
+        led_to(OURS.to_owned(), current, before.map(str::to_owned)).shell
     }
 
     #[test]
@@ -253,7 +274,7 @@ mod tests {
     #[test]
     fn a_shell_gets_back_what_it_had() {
         let back = |current, before: Option<&str>| {
-            restored(Path::new(PROXY), current, before.map(str::to_owned)).map(|env| env.shell)
+            restored(OURS, current, before.map(str::to_owned)).map(|env| env.shell)
         };
         assert_eq!(
             back(Some(OURS), None).unwrap(),

@@ -93,8 +93,7 @@ pub enum ClientCommand {
     DockerBridgeIp(env::DockerBridgeIpArgs),
     AttachBridge(attach::AttachBridgeArgs),
     BridgeType(attach::BridgeTypeArgs),
-    #[command(subcommand)]
-    Migrate(migrate::Step),
+    Migrate(migrate::MigrateArgs),
     Setup(setup::SetupArgs),
     /// The same as `setup cni`
     #[command(hide = true)]
@@ -161,9 +160,9 @@ impl ClientCommand {
                 attach::attach_bridge(caller, &args.bridge, args.undo).await
             }
             Self::BridgeType(_) => attach::bridge_type(caller),
-            Self::Migrate(step) => migrate::run(caller, step).await,
+            Self::Migrate(args) => migrate::run(caller, args).await,
             Self::Setup(args) => setup::run(caller, args).await,
-            Self::SetupCni(args) => setup::setup_cni(caller, &args),
+            Self::SetupCni(args) => setup::setup_cni_as_called(caller, &args).await,
             Self::Status(args) => status::run(caller, &args).await,
             Self::Ping(args) => ping::run(caller, &args.target).await,
             Self::Trace(args) => trace::run(caller, &args).await,

@@ -103,6 +103,13 @@ pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done 
             output.show(&report, |report, _| weave::status::overview(report))
         }
         None => output.show(&report, status::overview),
+        Some(StatusPart::Connections) if weave_name::is_called() => output
+            .show(&*router.connections, |all, _| {
+                weave::status::connections(all)
+            }),
+        Some(StatusPart::Ipam) if weave_name::is_called() && report.ipam.is_some() => {
+            output.show(&report.ipam, |_, _| weave::status::ipam(&report))
+        }
         Some(StatusPart::Targets) => output.show(&router.targets, |t, _| status::targets(t)),
         Some(StatusPart::Connections) => output.show(&*router.connections, status::connections),
         Some(StatusPart::Peers) => output.show(&*router.peers, status::peers),

@@ -20,11 +20,25 @@ pub struct StopArgs;
 pub(super) async fn run(caller: &mut Caller) -> Done {
     match caller.client.stop().await {
         Err(CallError::NotRunning { .. }) => {
+            forget_crash(&caller.client);
             caller.output.note("the router is not running");
             Ok(())
         }
         Err(error) => Err(error.into()),
         Ok(()) => wait_until_stopped(&caller.client).await,
+    }
+}
+
+/// Removes the PID file of a router that is not running, so that it is not started again as one that has crashed.
+pub(super) fn forget_crash(client: &Client) {
+    let file = client.socket().with_file_name("weft.pid");
+    let noted = std::fs::read_to_string(&file).unwrap_or_default();
+    if noted
+        .trim()
+        .parse()
+        .is_ok_and(|pid| !weft_linux::process::is_alive(pid))
+    {
+        let _ = std::fs::remove_file(file);
     }
 }
 

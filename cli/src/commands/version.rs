@@ -28,7 +28,8 @@ pub(super) async fn run(caller: &mut Caller) -> Done {
     let (weft, weave) = (env!("CARGO_PKG_VERSION"), weave_name::VERSION);
     let text = match &router {
         _ if weave_name::is_called() => {
-            format!("weave script {weave}\nweave {weave} (weft {weft})\n")
+            caller.output.note(&format!("this is weft {weft}"));
+            format!("weave script {weave}\nweave {weave}\n")
         }
         Some(router) if router != weft => format!("weft {weft}\nrouter {router}\n"),
         Some(_) | None => format!("weft {weft}\n"),

@@ -10,8 +10,8 @@ use std::fmt::{Display, Write};
 
 use weft_api::ContainerId;
 use weft_api::report::{
-    Connection, ConnectionState, Dns, Encryption, Ipam, Link, Mac, Network, Overlay, Peer, Reach,
-    Reclaim, Report, Router,
+    Connection, ConnectionState, Dns, Encryption, Ipam, Link, Mac, Network, Peer, Reach, Reclaim,
+    Report, Router,
 };
 use weft_engines::Target;
 use weft_engines::docker::driver::HOLDER_PREFIX;
@@ -155,9 +155,9 @@ pub fn pools(report: &Report, paint: Paint) -> String {
     text
 }
 
-/// Each owner's share, then pending requests, then conflicts.
-pub fn addresses(ipam: &Ipam, paint: Paint) -> String {
-    let owners = ipam.owners.iter().enumerate().map(|(i, owner)| {
+/// Each owner's share, as a line.
+pub(crate) fn owners(ipam: &Ipam, paint: Paint) -> impl Iterator<Item = String> {
+    ipam.owners.iter().enumerate().map(move |(i, owner)| {
         let who = named(&owner.peer, &owner.nickname);
         let share = percent(owner.permille);
         let info = match (i, owner.reachable) {
@@ -168,7 +168,12 @@ pub fn addresses(ipam: &Ipam, paint: Paint) -> String {
         let count = count(owner.addresses);
         let line = format!("{who:<37} {count:>8} IPs ({share} of total) {info}");
         line.trim_end().to_owned()
-    });
+    })
+}
+
+/// Each owner's share, then pending requests, then conflicts.
+pub fn addresses(ipam: &Ipam, paint: Paint) -> String {
+    let owners = owners(ipam, paint);
     let pending = ipam.pending.iter().map(|pending| {
         let label = paint.fair("pending:");
         let who = pending.container.short();
@@ -378,10 +383,7 @@ fn live(connection: &Connection) -> String {
         connection.state == ConnectionState::Established || connection.encrypted.is_some();
     if let Some(overlay) = connection.overlay.filter(|_| carries) {
         let sealed = connection.encrypted.map_or("unencrypted", |_| "encrypted");
-        let overlay = match overlay {
-            Overlay::Udp if weave_name::is_called() => "sleeve".to_owned(),
-            Overlay::Udp | Overlay::Fastdp => overlay.to_string(),
-        };
+        let overlay = overlay.to_string();
         text.push_str(&format!("{sealed:<11} {overlay:<6} "));
     }
     text.extend(other_end(connection));

@@ -4,16 +4,17 @@
 
 use std::ffi::OsString;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::{Args, Command, FromArgMatches};
+use weft_engines::docker::proxy::{Endpoint, place};
 
 use crate::flag_parsers::{OrOff, StatusAddress};
 
 /// Those of `launch`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct LaunchFlags {
-    /// weft never starts itself again: that is for systemd or Docker.
+    /// Do not start the router again after a crash.
     #[arg(long, hide = true)]
     pub no_restart: bool,
     /// The way to say `--no-plugin` there is `--plugin=false`.
@@ -111,6 +112,25 @@ pub struct ProxyFlags {
 }
 
 impl ProxyFlags {
+    /// Those of the proxy that runs on this socket; none if none runs.
+    pub fn in_force(socket: &Path) -> Option<Self> {
+        let command = Self::augment_args(Command::new("proxy").no_binary_name(true));
+        let matches = command
+            .try_get_matches_from(place::arguments(socket)?)
+            .ok()?;
+        Self::from_arg_matches(&matches).ok()
+    }
+
+    /// The addresses of `-H`, as `DOCKER_HOST` takes them.
+    pub fn addresses(&self) -> impl Iterator<Item = String> {
+        self.docker_host
+            .iter()
+            .filter_map(|at| match at.parse().ok()? {
+                Endpoint::Tcp(address) => Some(format!("tcp://{address}")),
+                Endpoint::Unix(path) => Some(format!("unix://{}", path.display())),
+            })
+    }
+
     /// These flags as command-line arguments.
     pub fn words(&self) -> Vec<OsString> {
         let mut words: Vec<OsString> = Vec::new();

@@ -2,11 +2,13 @@
 //!
 //! `flags` has options that weft has no use for, `report` the fields
 //! that `weave report -f` knows, and `status` the text of `weave status`.
+//! `cni` has its CNI plugins, and `programs` puts weft in the place of its files.
 
+pub mod cni;
 mod flags;
+pub(crate) mod programs;
 pub(crate) mod report;
-pub(crate) mod status;
+pub mod status;
 
 pub use flags::{AttachFlags, LaunchFlags, ProxyFlags, is_off};
-pub use report::report;
-pub use status::overview;
+pub use report::{owned, proxy_addresses, report};

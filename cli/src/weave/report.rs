@@ -1,28 +1,75 @@
 //! The report in Weave Net's format, for `weave report`.
 //!
-//! Fields for features that weft lacks have neutral values: no version check, no tombstones.
+//! Fields for features that weft lacks have neutral values: no version check, no tombstones, no versions of entries.
+//! Every field has the type that it has in Weave Net.
+
+use std::collections::BTreeMap;
+use std::path::Path;
 
 use serde_json::{Value, json};
-use weft_api::Report;
-use weft_api::report::{Connection, Dns, Encryption, Ipam, Peer, Router};
+use weft_api::report::{Connection, Dns, Encryption, Ipam, Overlay, Peer, Router};
+use weft_api::{Cidr, Report, routes};
+use weft_engines::docker::proxy::socket_beside;
 
+use super::{ProxyFlags, cni};
 use crate::status;
-use crate::weave_name::{NAME, VERSION};
+use crate::weave_name::{self, NAME, VERSION};
 
-/// The proxy address that `weft env` sets.
-pub(super) const PROXY: &str = "unix:///run/weft/docker.sock";
+/// Go's zero time.
+const NEVER: &str = "0001-01-01T00:00:00Z";
+
+/// Where the proxy listens, the socket that `weft env` selects last; none if it does not run.
+pub fn proxy_addresses() -> Option<Vec<String>> {
+    let socket = socket_beside(Path::new(routes::DEFAULT_SOCKET));
+    let flags = ProxyFlags::in_force(&socket)?;
+    Some(
+        flags
+            .addresses()
+            .chain([format!("unix://{}", socket.display())])
+            .collect(),
+    )
+}
+
+/// The text about a connection, with Weave Net's name for the path through the router.
+pub(super) fn as_sleeve(text: &str) -> String {
+    text.replacen("encrypted   udp    ", "encrypted   sleeve ", 1)
+}
+
+/// Who holds which addresses on this host, as `GET /ip` has it.
+pub fn owned(report: &Report) -> Vec<(String, Vec<Cidr>)> {
+    let mut owned = BTreeMap::<_, Vec<_>>::new();
+    for held in report.holders() {
+        owned
+            .entry(holder(held.container.as_str()))
+            .or_default()
+            .push(held.cidr);
+    }
+    owned
+        .into_iter()
+        .map(|(id, cidrs)| (id.to_owned(), cidrs))
+        .collect()
+}
+
+/// The id by which Weave Net knew a holder.
+fn holder(id: &str) -> &str {
+    let of_cni = || id.strip_prefix("cni:")?.rsplit(':').nth(1);
+    let plain = id.strip_prefix(cni::HOLDER_PREFIX).or_else(of_cni);
+    plain.unwrap_or_else(|| weave_name::their_holder(id))
+}
 
 /// The whole report.
 pub fn report(report: &Report) -> Value {
     let mut whole = json!({
         "Ready": true,
         "Version": VERSION,
-        "VersionCheck": { "Enabled": false, "Success": false, "NewVersion": "", "NextCheckAt": "" },
+        "VersionCheck": { "Enabled": false, "Success": false, "NewVersion": "", "NextCheckAt": NEVER },
         "Router": router(&report.router, &report.network.bridge),
-        "Proxy": { "Addresses": [PROXY] },
-        "Plugin": { "DriverName": NAME },
+        "Plugin": { "DriverName": NAME, "MeshDriverName": "weavemesh" },
     });
     // Weave Net omits the sections of disabled features.
+    if let Some(addresses) = proxy_addresses() {
+        whole["Proxy"] = json!({ "Addresses": addresses });
+    }
     if let Some(found) = &report.ipam {
         whole["IPAM"] = ipam(found, &report.router.peers);
     }
@@ -61,6 +108,8 @@ fn router(router: &Router, bridge: &str) -> Value {
         "Targets": router.targets,
         "TrustedSubnets": router.trusted_subnets,
         "Interface": bridge,
+        "CaptureStats": {},
+        "OverlayDiagnostics": { "fastdp": null, "sleeve": null },
         "MACs": macs.collect::<Vec<_>>(),
     })
 }
@@ -78,8 +127,8 @@ fn peer(peer: &Peer) -> Value {
     json!({
         "Name": peer.name,
         "NickName": peer.nickname,
-        "UID": peer.uid,
-        "Version": peer.version,
+        "UID": u64::from_str_radix(&peer.uid, 16).unwrap_or_default(),
+        "Version": 0,
         "Connections": connections.collect::<Vec<_>>(),
     })
 }
@@ -89,9 +138,12 @@ fn connection(connection: &Connection) -> Value {
         "Address": connection.address,
         "Outbound": connection.outbound,
         "State": connection.state.to_string(),
-        "Info": status::info(connection),
+        "Info": as_sleeve(&status::info(connection)),
         "Attrs": {
-            "name": connection.overlay.map(|overlay| overlay.to_string()),
+            "name": connection.overlay.map(|overlay| match overlay {
+                Overlay::Udp => "sleeve",
+                Overlay::Fastdp => "fastdp",
+            }),
             "encrypted": connection.encrypted.is_some(),
             "mtu": connection.mtu,
         },
@@ -104,6 +156,7 @@ fn ipam(ipam: &Ipam, peers: &[Peer]) -> Value {
             "Size": owner.addresses,
             "Peer": owner.peer,
             "Nickname": owner.nickname,
+            "Version": 0,
             "IsKnownPeer": peers.iter().any(|peer| peer.name == owner.peer),
         })
     });
@@ -125,8 +178,9 @@ fn dns(dns: &Dns) -> Value {
         json!({
             "Hostname": entry.name,
             "Origin": entry.origin,
-            "ContainerID": entry.container,
+            "ContainerID": holder(entry.container.as_str()),
             "Address": entry.address,
+            "Version": 0,
             "Tombstone": 0,
         })
     });

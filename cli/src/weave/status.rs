@@ -3,11 +3,12 @@
 use std::path::Path;
 
 use weft_api::Report;
-use weft_api::report::Encryption;
+use weft_api::report::{Connection, Encryption};
 
-use super::report::PROXY;
+use super::report::{as_sleeve, proxy_addresses};
 use crate::flag_parsers::DEFAULT_PLUGIN_SOCKET;
-use crate::status::{Lines, enabled, mesh_lines, pool_lines, resolver_lines};
+use crate::output::{Paint, lines};
+use crate::status::{self, Lines, enabled, mesh_lines, pool_lines, resolver_lines};
 use crate::weave_name::{NAME, VERSION};
 
 /// The overview.
@@ -34,10 +35,9 @@ pub fn overview(report: &Report) -> String {
         resolver_lines(&mut text, dns);
     }
     // These are separate processes, which the router knows nothing about.
-    let socket = PROXY.trim_start_matches("unix://");
-    if Path::new(socket).exists() {
+    if let Some(addresses) = proxy_addresses() {
         text.service("proxy");
-        text.line("Address", PROXY);
+        text.line("Address", addresses.join(", "));
     }
     if Path::new(DEFAULT_PLUGIN_SOCKET).exists() {
         text.service("plugin (legacy)");
@@ -45,4 +45,23 @@ pub fn overview(report: &Report) -> String {
     }
     text.blank();
     text.0
+}
+
+/// One connection a line.
+pub fn connections(connections: &[Connection]) -> String {
+    lines(
+        status::connections(connections, Paint::Plain)
+            .lines()
+            .map(as_sleeve),
+    )
+}
+
+/// Each owner's share of the default range, and nothing else: scripts add these lines up.
+pub fn ipam(report: &Report) -> String {
+    lines(
+        report
+            .ipam
+            .iter()
+            .flat_map(|ipam| status::owners(ipam, Paint::Plain)),
+    )
 }

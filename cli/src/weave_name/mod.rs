@@ -6,10 +6,13 @@
 mod docker_host;
 
 use std::ffi::{OsStr, OsString};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::process::Command;
 
 use weft_engines::docker::driver::DOCKER_NETWORK;
+use weft_linux::Netlink;
+use weft_linux::executor::block_on;
 
 use docker_host::{DockerHost, listening_on_loopback};
 
@@ -19,6 +22,11 @@ pub const NAME: &str = "weave";
 pub(crate) const VERSION: &str = "2.8.1";
 /// Set when the program was invoked as `weave`.
 const CALLED: &str = "WEFT_CALLED_AS_WEAVE";
+/// Set for a router that is launched because the last one has crashed.
+pub const REVIVED: &str = "WEFT_REVIVED";
+/// Where Weave Net's proxy listens unless it is told otherwise.
+pub(crate) const PROXY_SOCKET: &str = "/var/run/weave/weave.sock";
+const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 
 /// Weave Net's variables and weft's.
 const VARIABLES: [(&str, &str); 9] = [
@@ -64,7 +72,7 @@ const DRIVERS: [&str; 2] = [NAME, "weavemesh"];
 
 /// The error for `weave WORDS`, if that command has been removed.
 pub fn removed(words: &[OsString]) -> Option<String> {
-    let command = words.iter().find(|word| *word != "--local")?.to_str()?;
+    let command = first_command(words)?;
     REMOVED.contains(&command).then(|| {
         format!(
             "there is no `weave {command}` any more: `weave launch` starts all parts, `weave stop` ends them, and `eval $(weave env)` has `docker run` put containers on the network"
@@ -72,60 +80,130 @@ pub fn removed(words: &[OsString]) -> Option<String> {
     })
 }
 
-/// What `DOCKER_HOST` adds to `weave WORDS`.
+/// What `weave WORDS` needs besides its words and variables.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct ProxyPort {
-    /// Further arguments.
-    pub words: Vec<String>,
-    /// Why there are none, though Weave Net would open the port.
+pub struct Surroundings {
+    /// The proxy's address, for a launch that names none.
+    listener: Option<String>,
+    /// Why the proxy has no TCP port, though Weave Net would open one.
     pub note: Option<&'static str>,
+    /// Docker's socket, if it is not the usual one.
+    docker_socket: Option<String>,
+    /// Whether `DOCKER_HOST` must be left out, so that this host's Docker is reached at its socket.
+    drops_docker_host: bool,
+    /// The address of Docker's bridge, where containers may have been told to ask for names.
+    resolver: Option<IpAddr>,
 }
 
-/// Applies `DOCKER_HOST` to `weave WORDS`. Unasked, the proxy gets a port only at a loopback address at which Docker
-/// is served without TLS already, where it gives nobody anything new.
-///
-/// # Errors
-/// The variable names another machine; the text says what to do.
-pub fn follow_docker_host(
-    words: &[OsString],
-    variable: impl Fn(&str) -> Option<OsString>,
-) -> Result<ProxyPort, String> {
-    let given = |name: &str| variable(name).filter(|value| !value.is_empty());
-    let (Some(value), Some(first)) = (given("DOCKER_HOST"), words.first()) else {
-        return Ok(ProxyPort::default());
-    };
-    let value = value.to_string_lossy();
-    let command = words.iter().find(|word| *word != "--local");
-    let may_listen = command.is_some_and(|word| word == "launch") && !words.iter().any(is_listener);
-    match DockerHost::resolve(&value) {
-        DockerHost::Remote if !LOCAL.iter().any(|word| first == word) => Err(format!(
-            "DOCKER_HOST={value} is not this machine, and weft acts only where it runs: run the command on that machine, or use `weave --local` if this one is meant"
-        )),
-        DockerHost::LocalPort(addresses) if may_listen => {
-            let has_tls = given("DOCKER_TLS_VERIFY").is_some() || given("DOCKER_TLS").is_some();
-            Ok(
-                match listening_on_loopback(&addresses).filter(|_| !has_tls) {
-                    Some(ip) => ProxyPort {
-                        words: vec![format!("-H=tcp://{}", SocketAddr::new(ip, PROXY_PORT))],
-                        note: None,
-                    },
-                    None => ProxyPort {
-                        words: Vec::new(),
-                        note: Some(
-                            "the proxy has no TCP port: for one, give -H tcp://IP:12375, with --tlsverify, --tlscacert, --tlscert and --tlskey",
-                        ),
-                    },
-                },
-            )
+impl Surroundings {
+    /// Looks at `DOCKER_HOST` and at this host.
+    ///
+    /// # Errors
+    /// The variable names a Docker that weft cannot use; the text says what to do.
+    pub fn of(
+        words: &[OsString],
+        variable: impl Fn(&str) -> Option<OsString>,
+    ) -> Result<Self, String> {
+        let mut found = Self::follow_docker_host(words, &variable)?;
+        if first_command(words) != Some("launch") {
+            return Ok(found);
         }
-        DockerHost::Local | DockerHost::LocalPort(_) | DockerHost::Remote => {
-            Ok(ProxyPort::default())
+        let names_socket = has_flag(words, "--docker-") || variable("WEFT_DOCKER_SOCKET").is_some();
+        if found.drops_docker_host && !names_socket && !Path::new(DOCKER_SOCKET).exists() {
+            return Err(format!(
+                "weft reaches this host's Docker at its socket, not over TCP, and {DOCKER_SOCKET} is not there: start dockerd with `-H unix://{DOCKER_SOCKET}` as well"
+            ));
         }
+        if !has_flag(words, "-H") {
+            found
+                .listener
+                .get_or_insert_with(|| format!("unix://{PROXY_SOCKET}"));
+        }
+        if !has_flag(words, "--dns-listen-address") {
+            found.resolver = block_on(docker_bridge_address()).ok().flatten();
+        }
+        Ok(found)
+    }
+
+    /// Unasked, the proxy gets a port only at a loopback address at which Docker is served without TLS already, where it
+    /// gives nobody anything new.
+    fn follow_docker_host(
+        words: &[OsString],
+        variable: impl Fn(&str) -> Option<OsString>,
+    ) -> Result<Self, String> {
+        let given = |name: &str| variable(name).filter(|value| !value.is_empty());
+        let (Some(value), Some(first)) = (given("DOCKER_HOST"), words.first()) else {
+            return Ok(Self::default());
+        };
+        let (value, command) = (value.to_string_lossy(), first_command(words));
+        let mut found = Self::default();
+        if let Some(path) = value.strip_prefix("unix://") {
+            let is_proxy = [PROXY_SOCKET, "/weft/docker.sock"]
+                .iter()
+                .any(|proxy| path.ends_with(proxy));
+            found.docker_socket = (!is_proxy).then(|| path.to_owned());
+            return Ok(found);
+        }
+        // These two print what becomes of the variable.
+        found.drops_docker_host = !matches!(command, Some("env" | "config"));
+        match DockerHost::resolve(&value) {
+            DockerHost::Remote if !LOCAL.iter().any(|word| first == word) => {
+                return Err(format!(
+                    "DOCKER_HOST={value} is not this machine, and weft acts only where it runs: run the command on that machine, or use `weave --local` if this one is meant"
+                ));
+            }
+            DockerHost::LocalPort(addresses)
+                if command == Some("launch") && !has_flag(words, "-H") =>
+            {
+                let has_tls = given("DOCKER_TLS_VERIFY").is_some() || given("DOCKER_TLS").is_some();
+                let open = listening_on_loopback(&addresses).filter(|_| !has_tls);
+                found.listener =
+                    open.map(|ip| format!("tcp://{}", SocketAddr::new(ip, PROXY_PORT)));
+                found.note = open.is_none().then_some(
+                    "the proxy has no TCP port: for one, give -H tcp://IP:12375, with --tlsverify, --tlscacert, --tlscert and --tlskey",
+                );
+            }
+            DockerHost::Local | DockerHost::LocalPort(_) | DockerHost::Remote => {}
+        }
+        Ok(found)
+    }
+
+    /// The invocation of `program` that is equivalent to `weave WORDS` here.
+    pub fn command(&self, program: &OsStr, words: &[OsString]) -> Command {
+        // Only peers follow `--`.
+        let end = words.iter().position(|word| word == "--");
+        let (flags, peers) = words.split_at(end.unwrap_or(words.len()));
+        let listener = Vec::from_iter(self.listener.iter().map(|at| format!("-H={at}").into()));
+        let words = [flags, &listener, peers].concat();
+        let mut command = command(program, &words, |name| std::env::var_os(name));
+        if self.drops_docker_host {
+            command.env_remove("DOCKER_HOST");
+        }
+        let resolver = self.resolver.map(|ip| ip.to_string());
+        for (name, value) in [
+            ("WEFT_DOCKER_SOCKET", &self.docker_socket),
+            ("WEFT_DNS_ALSO_LISTEN", &resolver),
+        ] {
+            if let Some(value) = value.as_ref().filter(|_| variable(name).is_none()) {
+                command.env(name, value);
+            }
+        }
+        command
     }
 }
 
-/// The invocation of `program` that is equivalent to `weave WORDS`.
-pub fn command(
+/// The IPv4 address of Docker's bridge.
+pub(crate) async fn docker_bridge_address() -> Option<IpAddr> {
+    let bridge = variable("DOCKER_BRIDGE").unwrap_or_else(|| "docker0".to_owned());
+    let addresses = Netlink::new().ok()?.list_addresses(&bridge).await.ok()?;
+    addresses
+        .into_iter()
+        .map(|(addr, _)| addr)
+        .find(IpAddr::is_ipv4)
+}
+
+/// Translates the words and variables of `weave WORDS`.
+fn command(
     program: &OsStr,
     words: &[OsString],
     variable: impl Fn(&str) -> Option<OsString>,
@@ -161,8 +239,24 @@ pub fn command(
     command
 }
 
-fn is_listener(word: &OsString) -> bool {
-    word.as_encoded_bytes().starts_with(b"-H")
+fn first_command(words: &[OsString]) -> Option<&str> {
+    words.iter().find(|word| *word != "--local")?.to_str()
+}
+
+fn has_flag(words: &[OsString], beginning: &str) -> bool {
+    words
+        .iter()
+        .any(|word| word.as_encoded_bytes().starts_with(beginning.as_bytes()))
+}
+
+/// A variable of this process, unless it is empty.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// The name of the container with Weave Net's router.
+pub(crate) fn container_name() -> String {
+    variable("WEAVE_CONTAINER_NAME").unwrap_or_else(|| NAME.to_owned())
 }
 
 /// Whether the program was invoked as `weave`.
@@ -172,11 +266,13 @@ pub fn is_called() -> bool {
 
 /// A container as scripts know it.
 pub(crate) fn container(id: &str) -> String {
-    HOLDERS
-        .iter()
-        .find(|(ours, _)| is_called() && id == *ours)
-        .map_or(id, |(_, theirs)| theirs)
-        .to_owned()
+    if is_called() { their_holder(id) } else { id }.to_owned()
+}
+
+/// Translates a holder name of weft's to Weave Net's.
+pub(crate) fn their_holder(ours: &str) -> &str {
+    let found = HOLDERS.iter().find(|(known, _)| ours == *known);
+    found.map_or(ours, |(_, theirs)| theirs)
 }
 
 /// Whether a host with this bridge also uses Weave Net's names, in Docker and in the metrics: either Weave Net scripts
@@ -254,16 +350,16 @@ mod tests {
         let open = format!("tcp://{}", docker.local_addr().unwrap());
         let follow = |line: &str, host: &str, tls: &str| {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            follow_docker_host(&words, |name| match name {
+            Surroundings::follow_docker_host(&words, |name| match name {
                 "DOCKER_HOST" => Some(host.into()),
                 "DOCKER_TLS_VERIFY" => Some(tls.into()),
                 _ => None,
             })
-            .map(|port| port.words.concat())
+            .map(|port| port.listener.unwrap_or_default())
         };
         assert_eq!(
             follow("launch", &open, "").unwrap(),
-            "-H=tcp://127.0.0.1:12375"
+            "tcp://127.0.0.1:12375"
         );
         assert_eq!(follow("launch", &open, "1").unwrap(), "");
         assert_eq!(follow("launch -H unix:///a", &open, "").unwrap(), "");

@@ -28,7 +28,8 @@ use crate::flag_parsers::{
     StatusAddress, socket,
 };
 use crate::values::{address, cipher, duration, number, seconds};
-use crate::weave::LaunchFlags;
+use crate::weave::{LaunchFlags, is_off};
+use crate::weave_name;
 pub use kubernetes::KubernetesArgs;
 pub use password::Password;
 pub(crate) use password::read_password;
@@ -372,6 +373,24 @@ pub struct HostArgs {
     /// Start no proxy for Docker's API; `weft env` needs it
     #[arg(long, env = "WEFT_NO_PROXY", value_parser = FalseyValueParser::new())]
     pub no_proxy: bool,
+}
+
+impl LaunchArgs {
+    /// Gives Weave Net's flags their effect. A router that is started again after a crash has the peers of the last
+    /// run, which may have been changed since they were typed.
+    pub fn follow_weave_net(&mut self) {
+        self.host.no_plugin |= is_off(self.weave.plugin.as_deref());
+        self.host.no_proxy |= is_off(self.weave.proxy.as_deref());
+        if weave_name::variable(weave_name::REVIVED).is_some() {
+            self.peers.clear();
+            (self.resume, self.no_resume) = (true, false);
+        }
+    }
+
+    /// Whether the peers of the last run are dialled as well. `weave launch` does so only if it is told to.
+    pub fn resumes(&self) -> bool {
+        !self.no_resume && (self.resume || self.takeover || !weave_name::is_called())
+    }
 }
 
 impl IdentityArgs {

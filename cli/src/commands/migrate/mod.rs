@@ -8,37 +8,56 @@
 //! Containers keep their interfaces, addresses, MACs and names. Only one host may bridge the two networks: two would
 //! create a forwarding loop.
 //!
-//! Each address is allocated by only one system. Weave Net keeps the ranges of hosts that have not moved, since weft on
-//! the first host hands out only addresses that are explicitly requested (`--ipalloc-shared`). A host that moves
-//! requests its containers' addresses and the rest of its own range.
+//! `found` reads what a host has, `settings` translates it, and `plan` says what becomes of it. `first_host`, `take_over`
+//! and `back` are the steps. `addresses` keeps the two systems from giving out the same address; `names` and `oversize`
+//! run on the first host while both exist.
 
-mod host;
+mod addresses;
+mod back;
+mod boot;
+mod first_host;
+mod found;
 mod names;
+mod oversize;
+mod plan;
 mod record;
+mod router;
 mod settings;
+mod take_over;
 mod weave_net;
 
-use std::path::Path;
-
 use anyhow::{Context, bail, ensure};
-use clap::Subcommand;
-use weft_engines::docker_client::{Docker, Service};
-use weft_linux::{Netlink, bridge_link};
+use clap::{Args, Subcommand};
 
 use crate::caller::{Caller, Done};
-use crate::commands::env::DOCKER_SOCKET;
-use crate::with_causes;
+use crate::output::count;
+use crate::{config_file, with_causes};
+use found::Found;
+use plan::Plan;
 use record::Record;
-use settings::Beyond;
-use weave_net::{Report, WeaveNet, ips};
+use settings::Settings;
+use take_over::Role;
+use weave_net::ips;
 
 /// Move a running cluster of Weave Net to weft, host by host
-#[derive(Debug, Clone, Subcommand)]
+#[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
-  weft migrate start        on the first host
-  weft migrate move host1   on each other one, where host1 is the first
-  weft migrate finish       on the first host, at the end")]
+  weft migrate start --dry-run   what would become of this host's settings, containers and names
+  weft migrate start             on the first host
+  weft migrate move host1        on each other one, where host1 is the first
+  weft migrate finish            on the first host, at the end")]
+pub struct MigrateArgs {
+    /// Change nothing: list each setting, container and name of this host, and what becomes of it
+    #[arg(long, global = true)]
+    pub dry_run: bool,
+    /// Which step.
+    #[command(subcommand)]
+    pub step: Step,
+}
+
+/// The steps of a migration.
+#[derive(Debug, Clone, Subcommand)]
 pub enum Step {
     /// First, on one host: run weft beside Weave Net, and carry frames between the two
     ///
@@ -47,6 +66,7 @@ pub enum Step {
     /// Then on each other host, one after the other: have weft take over from Weave Net
     ///
     /// Running containers keep their addresses, MACs and names, and notice a pause of about a second.
+    /// A host that was left behind joins the same way after `finish`.
     Move {
         /// The host where `start` was run, as HOST[:PORT]
         #[arg(value_name = "FIRST_HOST")]
@@ -56,196 +76,150 @@ pub enum Step {
     Back,
     /// Last, on the first host, when all others are moved: move it too
     Finish,
-    /// Keep the names of both networks alike; started by `start`
+    /// Carry names and large packets between both networks; started by `start`
     #[command(hide = true)]
     Names,
 }
 
-pub(super) async fn run(caller: &mut Caller, step: Step) -> Done {
-    match step {
-        Step::Start => start_migration(caller).await,
-        Step::Move { first } => move_host(caller, &first).await,
-        Step::Back => move_back(caller).await,
-        Step::Finish => finish_migration(caller).await,
-        Step::Names => {
-            names::sync(&caller.client, &WeaveNet::of_host()).await;
-            Ok(())
-        }
+pub(super) async fn run(caller: &mut Caller, args: MigrateArgs) -> Done {
+    match args.step {
+        Step::Start => start(caller, args.dry_run).await,
+        Step::Move { first } => move_host(caller, &first, args.dry_run).await,
+        Step::Back => move_back(caller, args.dry_run).await,
+        Step::Finish => finish(caller, args.dry_run).await,
+        Step::Names if args.dry_run => Ok(()),
+        Step::Names => first_host::mediate(&caller.client).await,
     }
 }
 
-async fn start_migration(caller: &mut Caller) -> anyhow::Result<()> {
+async fn start(caller: &mut Caller, dry_run: bool) -> Done {
+    // It runs already after a restart of Weave Net.
+    let running = caller.client.network().await.ok();
+    ensure!(running.as_ref().is_none_or(first_host::is_beside), RUNNING);
     let found = Found::detect().await?;
-    let port = found.report.router.port + PORT_STEP;
-    match caller.client.network().await {
-        // Again after a restart of the host, or of Weave Net.
-        Ok(network) if network.bridge == SECOND_BRIDGE => {}
-        Ok(_) => bail!(RUNNING),
-        Err(_) => host::launch_beside(&caller.client, &found, port).await?,
+    let settings = Settings::of(&found.service, &found.report);
+    if !announce(caller, &Plan::of(&found, &settings).await?, dry_run)? {
+        return Ok(());
     }
-    let links = Netlink::new()?;
-    let list = bridge_link::list_beside(caller.client.socket());
-    bridge_link::join(&links, &list, (SECOND_BRIDGE, BRIDGE)).await?;
-    host::start_name_sync(&caller.client);
-    let others = found.report.neighbours();
-    caller.explain(&[format!(
-        "this host is in both networks now. On each other host ({}), one after the other: `weft migrate move HOST:{port}`, where HOST is this one; then here: `weft migrate finish`",
-        others.join(", ")
-    )]);
+    let port = first_host::port(&found.report);
+    if running.is_none() {
+        first_host::launch(&caller.client, &found, &settings).await?;
+    }
+    first_host::join(&caller.client).await?;
+    caller.output.note(&format!(
+        "this host is in both networks now. On each other host ({}), one after the other: `weft migrate move HOST:{port}`, where HOST is this one; then here: `weft migrate finish`. Until then `weft status` warns of the hosts that have not moved",
+        found.report.neighbours().join(", ")
+    ));
     Ok(())
 }
 
-async fn move_host(caller: &mut Caller, first: &str) -> anyhow::Result<()> {
+async fn move_host(caller: &mut Caller, first: &str, dry_run: bool) -> Done {
     ensure!(caller.client.network().await.is_err(), RUNNING);
     let found = Found::detect().await?;
-    let first = match first.rsplit_once(':') {
-        Some(_) => first.to_owned(),
-        None => format!("{first}:{}", found.report.router.port + PORT_STEP),
-    };
-    host::reach(&first)
-        .await
-        .with_context(|| format!("cannot reach weft on {first}. Has `weft migrate start` been run there, and does its firewall let this host in?"))?;
-    let peers = found.report.neighbours();
-    let record = found.prepare(&peers)?;
-    take_over(caller, &found, &record, peers, Some(first)).await
+    let settings = Settings::of(&found.service, &found.report);
+    if !announce(caller, &Plan::of(&found, &settings).await?, dry_run)? {
+        return Ok(());
+    }
+    let (host, target) = first_host::find(first, &found.report).await?;
+    let role = Role::Other { first: target };
+    take_over(caller, &found, settings.with_peers([host]), &role).await
 }
 
-async fn finish_migration(caller: &mut Caller) -> anyhow::Result<()> {
-    let here = caller
-        .client
-        .status()
-        .await
-        .ok()
-        .filter(|report| report.network.bridge == SECOND_BRIDGE)
+async fn finish(caller: &mut Caller, dry_run: bool) -> Done {
+    let here = caller.client.status().await.ok();
+    let here = here
+        .filter(|report| first_host::is_beside(&report.network))
         .context("`weft migrate start` was not run on this host")?;
     let found = Found::detect().await?;
+    let settings = Settings::of(&found.service, &found.report);
+    let goes_on = announce(caller, &Plan::of(&found, &settings).await?, dry_run)?;
     let left = found.report.neighbours();
     ensure!(
         left.is_empty(),
         "these hosts are still on Weave Net: {}. Run `weft migrate move` there first",
         left.join(", ")
     );
-    let connections = here.router.connections.iter();
-    let peers = ips(connections.map(|connection| &connection.address));
-    let record = found.prepare(&peers)?;
-    let ended = host::leave_both(&caller.client).await;
-    ended.map_err(halfway)?;
-    take_over(caller, &found, &record, peers, None).await
+    let absent = addresses::unmoved_owners(&found.report, &here);
+    ensure!(
+        absent.is_empty(),
+        "these hosts own addresses in Weave Net, and have not moved: {}. Start Weave Net there and run `weft migrate move`. To go on without one, run `weave rmpeer NAME` here: it can still move later, but its addresses may be other containers' by then",
+        absent.join(", ")
+    );
+    if !goes_on {
+        return Ok(());
+    }
+    let connected = here
+        .router
+        .connections
+        .iter()
+        .filter(|it| it.peer.is_some());
+    let peers = ips(connected.map(|connection| &connection.address));
+    take_over(caller, &found, settings.with_peers(peers), &Role::First).await
 }
 
-/// Moves this host to weft; `first` is the peer to dial if the others are not reachable at their final addresses.
-async fn take_over(
-    caller: &mut Caller,
-    found: &Found,
-    record: &Record,
-    peers: Vec<String>,
-    first: Option<String>,
-) -> anyhow::Result<()> {
-    let moved = host::take_over(&caller.client, found, record, peers, first).await;
-    let adopted = moved.map_err(halfway)?;
-    let mut notes = vec![format!(
-        "weft has taken over from Weave Net on this host, with {} containers{}",
-        adopted.containers.len(),
-        if adopted.containers.is_empty() {
-            String::new()
-        } else {
-            format!(": {}", adopted.containers.join(", "))
-        }
-    )];
-    let left = adopted.left.iter();
-    notes.extend(left.map(|why| format!("this one is not on the network: {why}")));
-    notes.push(format!(
-        "its settings are in {}; have it start with the host as docs/install.md says. `weft migrate back` goes back to Weave Net",
-        crate::config_file::USUAL
+/// Prints a plan in a dry run, and otherwise what it loses; returns whether to carry it out.
+fn announce(caller: &mut Caller, plan: &Plan, dry_run: bool) -> anyhow::Result<bool> {
+    if dry_run {
+        caller.show(plan, Plan::table)?;
+    } else {
+        caller.explain(&plan.warnings());
+    }
+    Ok(!dry_run)
+}
+
+async fn take_over(caller: &mut Caller, found: &Found, settings: Settings, role: &Role) -> Done {
+    settings.write()?;
+    let moved = take_over::run(&caller.client, found, &settings, role).await;
+    let moved = moved.map_err(halfway)?;
+    caller.explain(&moved.notes);
+    let containers = count(moved.containers.len(), "container");
+    let containers = [containers, moved.containers.join(", ")].join(": ");
+    caller.output.note(&format!(
+        "weft has taken over from Weave Net on this host, with {}. Its settings are in {}; `weft migrate back` goes back",
+        containers.trim_end_matches([':', ' ']),
+        config_file::USUAL
     ));
-    caller.explain(&notes);
+    if !moved.faults.is_empty() {
+        bail!("not all has arrived: {}", moved.faults.join("; "));
+    }
     Ok(())
 }
 
-async fn move_back(caller: &mut Caller) -> anyhow::Result<()> {
+async fn move_back(caller: &mut Caller, dry_run: bool) -> Done {
     let Some(record) = Record::read()? else {
         let network = caller.client.network().await;
         ensure!(
-            network.is_ok_and(|network| network.bridge == SECOND_BRIDGE),
+            network.is_ok_and(|network| first_host::is_beside(&network)),
             "this host was not moved by `weft migrate`: there is no {}",
             record::path().display()
         );
-        // The first host, which still runs Weave Net.
-        host::clear(&caller.client, SECOND_BRIDGE).await?;
-        caller.explain(&["this host is in Weave Net's network alone again".to_owned()]);
+        if announce(caller, &Plan::of_leaving_first_host(), dry_run)? {
+            back::from_beside(&caller.client).await?;
+            caller
+                .output
+                .note("this host is in Weave Net's network alone again");
+        }
         return Ok(());
     };
-    host::release(&caller.client, &record).await?;
-    settings::remove()?;
-    let docker = Docker::open_at(DOCKER_SOCKET.as_ref()).await?;
-    docker
-        .set_restart(&record.container, &record.restart)
-        .await?;
-    docker.start(&record.container).await?;
-    record.remove()?;
-    caller.explain(&["Weave Net has this host again".to_owned()]);
+    let here = caller.client.status().await.ok();
+    if announce(
+        caller,
+        &Plan::of_way_back(&record, here.as_ref()).await,
+        dry_run,
+    )? {
+        let notes = back::run(&caller.client, &record, here.as_ref()).await?;
+        caller.explain(&notes);
+        caller.output.note("Weave Net has this host again");
+    }
     Ok(())
 }
 
 /// Weave Net's bridge, and weft's where a host has moved.
 const BRIDGE: &str = "weave";
+/// What Weave Net's bridge is called while weft has its name.
+const OLD_BRIDGE: &str = "weave-old";
 /// Weft's bridge on the first host, while Weave Net still has the other.
 const SECOND_BRIDGE: &str = "weft";
-/// The offset of weft's port from Weave Net's on the first host, during the migration.
-const PORT_STEP: u16 = 10;
-
-/// Weave Net on this host.
-struct Found {
-    weave: WeaveNet,
-    report: Report,
-    service: Service,
-    docker: Docker,
-}
-
-impl Found {
-    async fn detect() -> anyhow::Result<Self> {
-        let weave = WeaveNet::of_host();
-        let docker = Docker::open_at(DOCKER_SOCKET.as_ref()).await?;
-        let service = docker
-            .service(&weave.container)
-            .await?
-            .filter(|service| service.running)
-            .with_context(|| {
-                format!(
-                    "Docker has no running container {}: only what `weave launch` has started can be moved, and Kubernetes' Weave Net not yet",
-                    weave.container
-                )
-            })?;
-        let is_bridge = Path::new("/sys/class/net").join(BRIDGE).join("bridge");
-        ensure!(
-            is_bridge.is_dir(),
-            "Weave Net's `{BRIDGE}` is not a bridge but an Open vSwitch datapath, whose ports cannot be moved while in use: start Weave Net again without WEAVE_NO_BRIDGED_FASTDP first"
-        );
-        Ok(Self {
-            report: weave.report().await?,
-            weave,
-            service,
-            docker,
-        })
-    }
-
-    /// Writes weft's settings and the rollback record, before anything is changed.
-    fn prepare(&self, peers: &[String]) -> anyhow::Result<Record> {
-        let beyond = Beyond {
-            password: self.service.variable("WEAVE_PASSWORD"),
-            mtu: self.service.argument("--mtu"),
-            peers,
-        };
-        settings::write(&self.report, &beyond)?;
-        let record = Record {
-            container: self.weave.container.clone(),
-            restart: self.service.restart.clone(),
-            exposed: Vec::new(),
-        };
-        record.write()?;
-        Ok(record)
-    }
-}
 
 /// Marks an error that leaves the host half migrated.
 fn halfway(error: anyhow::Error) -> anyhow::Error {

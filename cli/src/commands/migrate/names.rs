@@ -1,57 +1,107 @@
-//! Synchronizes names during a migration, so that containers on weft and on Weave Net can resolve each other.
+//! Names during a migration: a host's own are carried over when it moves, and the first host keeps both systems' tables
+//! alike meanwhile.
 //!
 //! Each pass compares the two tables and fixes the differences. Imported names are registered under a dedicated holder,
 //! which identifies them, so they are never copied back.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use weft_api::types::{AddName, RemoveNames};
 use weft_api::{CallError, Client, ContainerId};
-use weft_linux::files::try_lock;
 
-use super::weave_net::WeaveNet;
+use super::SECOND_BRIDGE;
+use super::weave_net::{Report, WeaveNet};
+use crate::weave_name;
 
 /// The holders of Weave Net's names in weft, and of weft's names in Weave Net.
 const THEIRS: &str = "weave-net";
 const OURS: &str = "weft";
-const INTERVAL: Duration = Duration::from_secs(2);
-/// The migration counts as finished after this long without one of the two routers.
+/// The shortest time between two passes. Hosts that have not moved miss the names of one that moves for this long.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// How many times as long as a pass took the pause after it is at least, which spares the routers of a large cluster.
+const REST: u32 = 5;
+/// The migration counts as given up after this long without one of the two routers.
 const OVER: Duration = Duration::from_secs(120);
+/// How many names are added at a time, so that they share the router's writes to its disk.
+const AT_ONCE: usize = 32;
 
 /// A fully qualified name with its trailing dot, and its address.
 type Record = (String, IpAddr);
 
-/// Keeps both tables in sync while both routers run, unless another process already does.
+/// The names that were registered on this host, without those that were imported from weft.
+pub(super) fn own(report: &Report) -> Vec<AddName> {
+    let names = report.names();
+    let own = names.filter(|name| name.origin == report.router.name && name.container != OURS);
+    let records = own.filter_map(|name| {
+        Some(AddName {
+            name: name.hostname.clone(),
+            container: ContainerId::new(weave_name::holder(&name.container)).ok()?,
+            addr: name.address.parse().ok()?,
+        })
+    });
+    records.collect()
+}
+
+/// Registers names with weft; says which it refused.
+pub(super) async fn bring(router: &Client, names: &[AddName]) -> Vec<String> {
+    let mut faults = Vec::new();
+    for names in names.chunks(AT_ONCE) {
+        let adding = names.iter().cloned().map(|record| {
+            let router = router.clone();
+            async move {
+                let error = router.add_name(&record).await.err()?;
+                Some(format!("the name {} is lost: {error}", record.name))
+            }
+        });
+        faults.extend(
+            JoinSet::from_iter(adding)
+                .join_all()
+                .await
+                .into_iter()
+                .flatten(),
+        );
+    }
+    faults
+}
+
+/// Keeps both tables alike until weft has replaced Weave Net on this host.
 pub(super) async fn sync(router: &Client, weave: &WeaveNet) {
-    let lock = File::create(router.socket().with_file_name("migrate.lock"));
-    let Some(_lock) = lock.ok().filter(|lock| try_lock(lock).unwrap_or(false)) else {
-        return;
-    };
     let mut last = Instant::now();
     while last.elapsed() < OVER {
+        let begin = Instant::now();
         // A router that restarts is back in a moment.
-        if exchange(router, weave).await.is_ok() {
-            last = Instant::now();
+        if let Ok(here) = router.status().await {
+            if here.network.bridge != SECOND_BRIDGE {
+                return;
+            }
+            if exchange(router, &here, weave).await.is_ok() {
+                last = Instant::now();
+            }
         }
-        sleep(INTERVAL).await;
+        sleep(INTERVAL.max((begin.elapsed() * REST).min(INTERVAL * 25))).await;
     }
 }
 
-/// Forgets the names of Weave Net's containers.
-pub(super) async fn forget(router: &Client) -> Result<(), CallError> {
+/// Forgets the names that were imported from Weave Net.
+pub(super) async fn forget(router: &Client) -> anyhow::Result<()> {
     let theirs = RemoveNames {
-        container: Some(ContainerId::new(THEIRS).unwrap_or_else(|_| ContainerId::external())),
+        container: Some(ContainerId::new(THEIRS)?),
         ..RemoveNames::default()
     };
-    router.remove_names(&theirs).await.map(drop)
+    router.remove_names(&theirs).await?;
+    Ok(())
 }
 
-async fn exchange(router: &Client, weave: &WeaveNet) -> anyhow::Result<()> {
-    let (here, there) = (router.status().await?, weave.report().await?);
+async fn exchange(
+    router: &Client,
+    here: &weft_api::Report,
+    weave: &WeaveNet,
+) -> anyhow::Result<()> {
+    let there = weave.report().await?;
     let names = || here.dns.iter().flat_map(|dns| &dns.entries);
     let record = |name: &weft_api::report::Name| (name.name.clone(), name.address);
     let is_theirs = |name: &&weft_api::report::Name| name.container.as_str() == THEIRS;
@@ -70,7 +120,7 @@ async fn exchange(router: &Client, weave: &WeaveNet) -> anyhow::Result<()> {
     let (published, theirs): (BTreeSet<Record>, BTreeSet<Record>) =
         (of(true).collect(), of(false).collect());
 
-    let holder = ContainerId::new(THEIRS).unwrap_or_else(|_| ContainerId::external());
+    let holder = ContainerId::new(THEIRS)?;
     for (name, addr) in taken.difference(&theirs) {
         let gone = RemoveNames {
             name: Some(name.clone()),
@@ -89,17 +139,19 @@ async fn exchange(router: &Client, weave: &WeaveNet) -> anyhow::Result<()> {
             container: holder.clone(),
             addr: *addr,
         };
-        router.add_name(&new).await?;
+        match router.add_name(&new).await {
+            // One name that weft does not take must not hold up the others.
+            Ok(()) | Err(CallError::Refused { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
-    let path = |(name, addr): &Record| format!("/name/{OURS}/{addr}?fqdn={name}");
-    for gone in published.difference(&own) {
-        weave.call("DELETE", &path(gone)).await?;
+    for (name, addr) in published.difference(&own) {
+        weave.name("DELETE", OURS, (name, *addr)).await?;
     }
-    for new in own
-        .difference(&published)
-        .filter(|new| !theirs.contains(new))
-    {
-        weave.call("PUT", &path(new)).await?;
+    // Weave Net has IPv4 only.
+    let is_new = |new: &&Record| new.1.is_ipv4() && !theirs.contains(new);
+    for (name, addr) in own.difference(&published).filter(is_new) {
+        weave.name("PUT", OURS, (name, *addr)).await?;
     }
     Ok(())
 }

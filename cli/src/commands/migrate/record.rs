@@ -8,6 +8,7 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use weft_api::Cidr;
 
+use super::boot::Boot;
 use crate::flag_parsers::DEFAULT_STATE_DIR;
 
 const FILE: &str = "weave-net.json";
@@ -21,6 +22,12 @@ pub(super) struct Record {
     pub(super) restart: String,
     /// The addresses of the host on its bridge.
     pub(super) exposed: Vec<Cidr>,
+    /// The services that were enabled or disabled.
+    #[serde(default)]
+    pub(super) boot: Boot,
+    /// Its programs, which links to weft have replaced.
+    #[serde(default)]
+    pub(super) programs: Vec<PathBuf>,
 }
 
 impl Record {

@@ -1,52 +1,273 @@
-//! Converts Weave Net's settings into weft's configuration file, so that they apply at every later start.
+//! Translates Weave Net's settings into weft's configuration file, so that they apply at every later start.
+//!
+//! Invariant: every flag of Weave Net's router has a [`Fate`], so that none is dropped without a word.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use clap::{Args, Command};
 use serde_json::{Value, json};
+use weft_engines::docker_client::Service;
 use weft_linux::files::remove_if_present;
 
-use super::weave_net::Report;
-use crate::config_file;
-use crate::output::lines;
+use super::BRIDGE;
+use super::weave_net::{Report, USUAL_ADDRESS, flags};
+use crate::output::{joined, lines};
+use crate::weave::is_off;
+use crate::weave_name::PROXY_SOCKET;
+use crate::{LaunchArgs, config_file};
 
 /// The first line of a file that this module wrote.
 const HEADER: &str = "# Written by `weft migrate`, from the settings of Weave Net.";
 /// The file beside it with the password, which only root may read.
 const PASSWORD: &str = "password";
+/// weft's MTU unless one is set.
+const USUAL_MTU: u32 = 1376;
 
-/// Settings that are not in the report.
-#[derive(Debug, Default)]
-pub(super) struct Beyond<'a> {
-    pub(super) password: Option<&'a str>,
-    pub(super) mtu: Option<&'a str>,
-    /// The hosts to connect to.
-    pub(super) peers: &'a [String],
+/// Flags with a value that mean the same to weft.
+const VALUES: &str = "host mtu conn-limit log-level dns-ttl dns-fallback-timeout http-addr status-addr metrics-addr \
+    hostname-from-label hostname-match hostname-replacement";
+/// Switches that mean the same to weft.
+const SWITCHES: &str = "no-discovery no-fastdp tls tlsverify without-dns no-multicast-route no-rewrite-hosts \
+    no-default-ipalloc rewrite-inspect";
+/// Flags that name a file in Weave Net's container.
+const FILES: &str = "tlscacert tlscert tlskey";
+/// Flags whose effect is read from the report.
+const REPORTED: &str = "port nickname password trusted-subnets ipalloc-range iprange ipalloc-default-subnet no-dns \
+    dns-domain dns-listen-address";
+/// Flags about Weave Net's container, its parts, or its first start.
+const NEEDLESS: &str = "host-root proc-path docker-api docker-bridge weave-bridge datapath resolv-conf db-prefix bufsz \
+    resume ipalloc-init min-protocol-version pkt-debug profile plugin plugin-socket plugin-mesh-socket";
+/// The settings that the router beside Weave Net has too.
+const OF_FIRST_HOST: &str = "host mtu nickname trusted-subnets no-discovery conn-limit ipalloc-range ipalloc-default-subnet no-dns dns-domain";
+
+/// What becomes of one of Weave Net's flags.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    Kept,
+    Needless,
+    /// With the reason.
+    Lost(String),
 }
 
-/// Writes the settings to the usual file.
-///
-/// # Errors
-/// It cannot be written; a file that somebody else wrote stays as it is.
-pub(super) fn write(report: &Report, beyond: &Beyond<'_>) -> anyhow::Result<()> {
-    let path = Path::new(config_file::USUAL);
-    match fs::read_to_string(path) {
-        Ok(text) if !text.starts_with(HEADER) => bail!(
-            "there is a {} already: move it away, and put into the new one afterwards what it should say",
-            path.display()
-        ),
-        _ => {}
+/// weft's settings for a host that had Weave Net.
+#[derive(Debug, Default)]
+pub(super) struct Settings {
+    /// By their keys in the configuration file.
+    values: BTreeMap<String, String>,
+    /// The proxy's further addresses.
+    listeners: Vec<String>,
+    peers: Vec<String>,
+    password: Option<String>,
+    fates: Vec<(String, Fate)>,
+}
+
+impl Settings {
+    /// Those for the router in this container.
+    pub(super) fn of(service: &Service, report: &Report) -> Self {
+        let mut settings = Self {
+            peers: report.router.targets.clone().unwrap_or_default(),
+            password: service.variable("WEAVE_PASSWORD").map(str::to_owned),
+            ..Self::default()
+        };
+        settings.set("bridge", BRIDGE);
+        settings.set("http-addr", USUAL_ADDRESS);
+        // Weave Net's script has looked for dockerd's certificates already, and passed on what it found.
+        settings.set("no-detect-tls", true);
+        if ["", "no"].contains(&service.restart.as_str()) {
+            settings.set("no-restart", true);
+        }
+        if settings.password.is_some() {
+            settings
+                .fates
+                .push(("WEAVE_PASSWORD".to_owned(), Fate::Kept));
+        }
+        for (name, value) in flags(&service.arguments) {
+            let fate = settings.take(&name, &value, service);
+            let flag = match (name.as_str(), value.as_str()) {
+                ("H", _) => format!("-H {value}"),
+                ("password" | "token", _) | (_, "true") => format!("--{name}"),
+                _ => format!("--{name}={value}"),
+            };
+            settings.fates.push((flag, fate));
+        }
+        if settings.listeners.is_empty() {
+            settings.listeners.push(format!("unix://{PROXY_SOCKET}"));
+        }
+        settings.take_report(report);
+        settings
     }
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    let password = folder.join(PASSWORD);
-    fs::create_dir_all(folder).with_context(|| not_written(folder))?;
-    if let Some(text) = beyond.password {
-        put(&password, &format!("{text}\n"), 0o600)?;
+
+    fn take(&mut self, name: &str, value: &str, service: &Service) -> Fate {
+        let lost = |why: &str| Fate::Lost(why.to_owned());
+        match name {
+            "H" => self.listeners.push(value.to_owned()),
+            "password" => self.password = Some(value.to_owned()).filter(|text| !text.is_empty()),
+            "proxy" => self.set("no-proxy", is_off(Some(value))),
+            "plugin" if is_off(Some(value)) => {
+                return lost("weft's plugin also attaches containers that start again");
+            }
+            "name" => return lost("a peer's name in weft is made from its key"),
+            _ if is_among(SWITCHES, name) => self.set(name, !is_off(Some(value))),
+            _ if is_among(VALUES, name) => match refusal(name, value) {
+                Some(why) => return Fate::Lost(why),
+                None => self.set(name, value),
+            },
+            _ if is_among(FILES, name) => {
+                // Without the file the proxy does not start, which is safer than a port without TLS.
+                let on_host = on_host(Path::new(value), service);
+                self.set(name, on_host.as_deref().unwrap_or(value));
+            }
+            _ if is_among(REPORTED, name) => {}
+            _ if is_among(NEEDLESS, name) => return Fate::Needless,
+            _ => return lost("weft has nothing like it"),
+        }
+        Fate::Kept
     }
-    put(path, &text(report, beyond, &password), 0o644)
+
+    fn take_report(&mut self, Report { router, ipam, dns }: &Report) {
+        self.set("port", router.port);
+        self.set("nickname", &router.nick_name);
+        if let Some(trusted) = router.trusted_subnets.as_ref().filter(|it| !it.is_empty()) {
+            self.set("trusted-subnets", joined(trusted, ","));
+        }
+        match ipam {
+            None => self.set("ipalloc-range", ""),
+            Some(ipam) => {
+                self.set("ipalloc-range", ipam.range);
+                if ipam.default_subnet != ipam.range {
+                    self.set("ipalloc-default-subnet", ipam.default_subnet);
+                }
+            }
+        }
+        match dns {
+            None => self.set("no-dns", true),
+            Some(dns) => {
+                self.set("dns-domain", &dns.domain);
+                // Running containers keep querying that address.
+                self.set("dns-also-listen", &dns.address);
+            }
+        }
+    }
+
+    fn set(&mut self, key: &str, value: impl ToString) {
+        self.values.insert(key.to_owned(), value.to_string());
+    }
+
+    /// The same, connecting to these hosts as well.
+    pub(super) fn with_peers(mut self, more: impl IntoIterator<Item = String>) -> Self {
+        self.peers.extend(more);
+        self.peers.sort();
+        self.peers.dedup();
+        self
+    }
+
+    pub(super) fn peers(&self) -> &[String] {
+        &self.peers
+    }
+
+    pub(super) fn password(&self) -> Option<&str> {
+        self.password.as_deref()
+    }
+
+    /// Each flag as it was typed, without secrets, and what becomes of it.
+    pub(super) fn fates(&self) -> &[(String, Fate)] {
+        &self.fates
+    }
+
+    pub(super) fn mtu(&self) -> u32 {
+        let given = self.values.get("mtu").and_then(|mtu| mtu.parse().ok());
+        given.unwrap_or(USUAL_MTU)
+    }
+
+    /// Whether containers have a route for multicast over the network.
+    pub(super) fn routes_multicast(&self) -> bool {
+        self.values
+            .get("no-multicast-route")
+            .is_none_or(|off| off == "false")
+    }
+
+    /// The flags for the router beside Weave Net.
+    pub(super) fn flags_for_first_host(&self) -> impl Iterator<Item = String> {
+        let shared = self
+            .values
+            .iter()
+            .filter(|(key, _)| is_among(OF_FIRST_HOST, key));
+        shared.map(|(key, value)| format!("--{key}={value}"))
+    }
+
+    /// Writes the settings to the usual file.
+    ///
+    /// # Errors
+    /// It cannot be written; a file that somebody else wrote stays as it is.
+    pub(super) fn write(&self) -> anyhow::Result<()> {
+        let path = Path::new(config_file::USUAL);
+        if fs::read_to_string(path).is_ok_and(|text| !text.starts_with(HEADER)) {
+            bail!(
+                "there is a {} already: move it away, and put into the new one afterwards what it should say",
+                path.display()
+            );
+        }
+        let folder = path.parent().unwrap_or(Path::new("/"));
+        let password = folder.join(PASSWORD);
+        fs::create_dir_all(folder).with_context(|| not_written(folder))?;
+        if let Some(text) = &self.password {
+            put(&password, &format!("{text}\n"), 0o600)?;
+        }
+        put(path, &self.text(&password), 0o644)
+    }
+
+    fn text(&self, password: &Path) -> String {
+        let lists = [("peers", json!(self.peers)), ("H", json!(self.listeners))];
+        let password = self
+            .password
+            .as_ref()
+            .map(|_| ("password-file", json!(password)));
+        let values = self
+            .values
+            .iter()
+            .map(|(key, value)| (key.as_str(), json!(value)));
+        let all = lists.into_iter().chain(password).chain(values);
+        // The JSON form of these values is also valid TOML.
+        let line = |(key, value): (&str, Value)| format!("{key} = {value}");
+        format!("{HEADER}\n{}", lines(all.map(line)))
+    }
+}
+
+fn is_among(names: &str, name: &str) -> bool {
+    names.split(' ').any(|known| known == name)
+}
+
+/// Why `weft launch` does not take this value.
+fn refusal(name: &str, value: &str) -> Option<String> {
+    let launch = LaunchArgs::augment_args(Command::new("launch"));
+    let launch = launch.mut_args(|arg| arg.env(None::<&'static str>));
+    let error = launch
+        .try_get_matches_from(["launch", &format!("--{name}={value}")])
+        .err()?;
+    let text = error.to_string();
+    Some(
+        text.lines()
+            .next()?
+            .trim_start_matches("error: ")
+            .to_owned(),
+    )
+}
+
+/// Where a file of a container is on the host, if it is mounted from there.
+fn on_host(file: &Path, service: &Service) -> Option<String> {
+    let mounts = service
+        .mounts
+        .iter()
+        .filter(|(inside, _)| file.starts_with(inside));
+    let (inside, source) = mounts.max_by_key(|(inside, _)| inside.as_os_str().len())?;
+    let below = file.strip_prefix(inside).ok()?;
+    let path: std::path::PathBuf = source.components().chain(below.components()).collect();
+    path.to_str().map(str::to_owned)
 }
 
 /// Removes the files that were written.
@@ -80,85 +301,71 @@ fn not_written(path: &Path) -> String {
     format!("cannot write {}", path.display())
 }
 
-fn text(report: &Report, beyond: &Beyond<'_>, password: &Path) -> String {
-    let router = &report.router;
-    let mut settings: Vec<(&str, Value)> = vec![
-        ("peers", json!(beyond.peers)),
-        ("port", json!(router.port)),
-        ("nickname", json!(router.nick_name)),
-        ("bridge", json!(super::BRIDGE)),
-        ("http-addr", json!(super::weave_net::USUAL_ADDRESS)),
-    ];
-    if beyond.password.is_some() {
-        settings.push(("password-file", json!(password)));
-    }
-    if let Some(mtu) = beyond.mtu {
-        settings.push(("mtu", json!(mtu)));
-    }
-    if let Some(trusted) = router.trusted_subnets.as_ref().filter(|t| !t.is_empty()) {
-        settings.push(("trusted-subnets", json!(trusted)));
-    }
-    match &report.ipam {
-        None => settings.push(("ipalloc-range", json!(""))),
-        Some(ipam) => {
-            settings.push(("ipalloc-range", json!(ipam.range)));
-            if ipam.default_subnet != ipam.range {
-                settings.push(("ipalloc-default-subnet", json!(ipam.default_subnet)));
-            }
-        }
-    }
-    match &report.dns {
-        None => settings.push(("no-dns", json!(true))),
-        Some(dns) => {
-            settings.push(("dns-domain", json!(dns.domain)));
-            // Running containers keep querying that address.
-            settings.push(("dns-also-listen", json!(dns.address)));
-        }
-    }
-    // The JSON form of these values is also valid TOML.
-    let line = |(key, value): (&str, Value)| format!("{key} = {value}");
-    format!("{HEADER}\n{}", lines(settings.into_iter().map(line)))
-}
-
 #[cfg(test)]
 mod tests {
-    use clap::{CommandFactory, Parser};
-
     use super::*;
-    use crate::LaunchArgs;
     use crate::config_file::ConfigFile;
 
-    #[derive(Parser)]
-    struct Launch {
-        #[command(flatten)]
-        _args: LaunchArgs,
+    fn settings(arguments: &str) -> Settings {
+        let report = include_str!("../../../tests/weave-net-report.json");
+        let service = Service {
+            restart: "always".to_owned(),
+            variables: vec!["WEAVE_PASSWORD=a \"good\" one".to_owned()],
+            arguments: arguments.split(' ').map(str::to_owned).collect(),
+            mounts: vec![("/home/weave/tls/key.pem".into(), "/etc/docker/k.pem".into())],
+            ..Service::default()
+        };
+        Settings::of(&service, &serde_json::from_str(report).unwrap())
     }
 
     #[test]
     fn weave_nets_settings_are_ones_of_weft() {
-        let report = include_str!("../../../tests/weave-net-report.json");
-        let report: Report = serde_json::from_str(report).unwrap();
-        let beyond = Beyond {
-            password: Some("a \"good\" one"),
-            mtu: Some("8916"),
-            peers: &["10.77.0.2".to_owned()],
-        };
-        let text = text(&report, &beyond, Path::new("/etc/weft/password"));
+        let settings = settings(
+            "--port 6783 --mtu 8916 --host 10.77.0.1 --no-discovery --dns-ttl=5 --status-addr 0.0.0.0:6782 \
+             -H unix:///var/run/weave/weave.sock -H=tcp://10.77.0.1:12375 --tlskey /home/weave/tls/key.pem --proxy \
+             --no-default-ipalloc --hostname-from-label app --log-level=info --log-level=debug host2",
+        );
+        let text = settings
+            .with_peers(["10.77.0.9".to_owned()])
+            .text(Path::new("/etc/weft/password"));
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("weft.toml");
         fs::write(&path, &text).unwrap();
-        let file = ConfigFile::open(&path).unwrap();
-        let definition = Launch::command();
-        file.check(definition.get_arguments()).unwrap();
+        let launch = LaunchArgs::augment_args(Command::new("launch"));
+        ConfigFile::open(&path)
+            .unwrap()
+            .check(launch.get_arguments())
+            .unwrap();
         for line in [
-            "peers = [\"10.77.0.2\"]",
-            "ipalloc-range = \"10.32.0.0/12\"",
-            "dns-domain = \"weave.local.\"",
-            "dns-also-listen = \"172.17.0.1:53\"",
-            "mtu = \"8916\"",
+            r#""10.77.0.9"]"#,
+            r#"ipalloc-range = "10.32.0.0/12""#,
+            r#"dns-domain = "weave.local.""#,
+            r#"dns-also-listen = "172.17.0.1:53""#,
+            r#"mtu = "8916""#,
+            r#"host = "10.77.0.1""#,
+            r#"no-discovery = "true""#,
+            r#"dns-ttl = "5""#,
+            r#"status-addr = "0.0.0.0:6782""#,
+            r#"H = ["unix:///var/run/weave/weave.sock","tcp://10.77.0.1:12375"]"#,
+            r#"tlskey = "/etc/docker/k.pem""#,
+            r#"no-default-ipalloc = "true""#,
+            r#"hostname-from-label = "app""#,
+            r#"log-level = "debug""#,
         ] {
             assert!(text.contains(line), "{line} in\n{text}");
         }
         assert!(!text.contains("good"), "{text}");
+    }
+
+    #[test]
+    fn flags_that_are_not_kept_are_named_without_their_secrets() {
+        let settings = settings("--mtu 65535 --token secret --datapath dp --brand-new --no-fastdp");
+        let lost = settings
+            .fates()
+            .iter()
+            .filter(|(_, fate)| matches!(fate, Fate::Lost(_)));
+        let lost: Vec<&str> = lost.map(|(flag, _)| flag.as_str()).collect();
+        assert_eq!(lost, ["--mtu=65535", "--token", "--brand-new"]);
+        assert_eq!(settings.mtu(), USUAL_MTU);
     }
 }

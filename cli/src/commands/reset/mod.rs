@@ -143,6 +143,7 @@ pub(crate) async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Res
             None => "this peer had no addresses that others could take".to_owned(),
         },
         Err(CallError::NotRunning { .. }) => {
+            super::stop::forget_crash(client);
             let state = args.state_dir.join(STATE_FILE);
             if state.exists() && !foreign_state::is_foreign(&state) && !args.force {
                 bail!(

@@ -2,16 +2,17 @@
 
 pub(super) mod docker;
 mod kubernetes;
+pub(super) mod weave;
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::{Args, Subcommand};
 use weft_engines::cni::setup;
 
 use self::docker::{SetupDockerArgs, SetupDockerPluginArgs};
 use self::kubernetes::SetupKubernetesArgs;
+use self::weave::SetupWeaveArgs;
 use crate::caller::{Caller, Done};
 use crate::weave_name;
 
@@ -56,7 +57,8 @@ pub enum SetupCommand {
     DockerPlugin(SetupDockerPluginArgs),
     /// Make weft available as `weave`, for scripts written for Weave Net
     ///
-    /// Called so, weft takes Weave Net's variables and answers in its words.
+    /// Called so, weft takes Weave Net's variables and answers in its words. Weave Net's own script and CNI
+    /// plugins are set aside, and Docker gets weft's runtime as by `weft setup docker`.
     Weave(SetupWeaveArgs),
 }
 
@@ -85,17 +87,6 @@ pub struct SetupPodmanArgs {
     pub driver_dir: PathBuf,
 }
 
-/// Arguments of `setup weave`.
-#[derive(Debug, Clone, Args)]
-pub struct SetupWeaveArgs {
-    /// Take it away again
-    #[arg(long)]
-    pub undo: bool,
-    /// Where shells find programs
-    #[arg(long, value_name = "DIR", default_value = "/usr/local/bin")]
-    pub bin_dir: PathBuf,
-}
-
 pub(super) async fn run(caller: &mut Caller, args: SetupArgs) -> Done {
     match args.what {
         None => {
@@ -113,7 +104,7 @@ pub(super) async fn run(caller: &mut Caller, args: SetupArgs) -> Done {
         Some(SetupCommand::Kubernetes(args)) => kubernetes::run(caller, &args).await,
         Some(SetupCommand::Podman(args)) => setup_podman(caller, &args),
         Some(SetupCommand::DockerPlugin(args)) => setup_docker_plugin(caller, &args).await,
-        Some(SetupCommand::Weave(args)) => setup_weave(caller, &args),
+        Some(SetupCommand::Weave(args)) => weave::run(caller, &args).await,
     }
 }
 
@@ -153,27 +144,12 @@ async fn setup_docker_plugin(caller: &mut Caller, args: &SetupDockerPluginArgs) 
     Ok(())
 }
 
-fn setup_weave(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
-    let (dir, name) = (&args.bin_dir, weave_name::NAME);
-    let link = dir.join(name);
-    if link.symlink_metadata().is_ok() && !is_ours(&link) {
-        bail!(
-            "{} is another program: move it out of the way, once `weave stop` and `weave reset` have ended that",
-            link.display()
-        );
+/// `setup-cni`, which under the name `weave` also installs that one's plugins.
+pub(super) async fn setup_cni_as_called(caller: &mut Caller, args: &SetupCniArgs) -> Done {
+    if weave_name::is_called() {
+        weave::install_plugins(&args.bin_dir, args.undo).await?;
     }
-    if args.undo {
-        return setup::unlink(dir, name).context(NOT_SET_UP);
-    }
-    let link = setup::link(dir, name).context(NOT_SET_UP)?;
-    let note = format!("{} is weft: `weave launch` starts it", link.display());
-    caller.output.note(&note);
-    Ok(())
+    setup_cni(caller, args)
 }
 
 const NOT_SET_UP: &str = "it is not set up";
-
-/// Whether a link points to this program, or to an earlier installation of it.
-fn is_ours(link: &Path) -> bool {
-    fs::read_link(link).is_ok_and(|target| target.file_name().is_some_and(|name| name == "weft"))
-}

@@ -34,6 +34,12 @@ pub(crate) use names::{NameSources, aliases_at, is_made_up, project_service};
 /// The id prefix for interfaces on Docker's networks, and for their names.
 pub const ENDPOINT_PREFIX: &str = weft_api::types::ENDPOINT_PREFIX;
 
+/// Who holds the names of an endpoint.
+pub(crate) fn names_holder(endpoint: &str) -> Option<ContainerId> {
+    let short = endpoint.get(..12).unwrap_or(endpoint);
+    ContainerId::new(format!("{ENDPOINT_PREFIX}{short}")).ok()
+}
+
 /// A Docker daemon on this host.
 #[derive(Debug)]
 pub struct Docker {
@@ -496,11 +502,21 @@ impl Docker {
     /// The container called so; none if there is none.
     pub async fn service(&self, name: &str) -> Result<Option<Service>, DockerError> {
         let found = self.details(name).find::<ContainerDetails>().await?;
-        Ok(found.map(|found| Service {
-            running: found.state.is_some_and(|state| state.running),
-            restart: found.host_config.restart_policy.name,
-            variables: found.config.env,
-            arguments: found.args,
+        Ok(found.map(|found| {
+            let state = found.state.unwrap_or_default();
+            let mounts = found.mounts.into_iter();
+            Service {
+                running: state.running,
+                pid: u32::try_from(state.pid).ok().filter(|pid| *pid > 0),
+                has_run_before: !state.finished_at.is_empty()
+                    && !state.finished_at.starts_with(NEVER),
+                restart: found.host_config.restart_policy.name,
+                network_mode: found.host_config.network_mode,
+                variables: found.config.env,
+                program: found.program,
+                arguments: found.args,
+                mounts: mounts.map(|it| (it.destination, it.source)).collect(),
+            }
         }))
     }
 
@@ -709,16 +725,26 @@ fn is_given_up(found: &ContainerDetails, network: &str) -> bool {
 }
 
 /// What such a container was started with.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Service {
     /// Whether it runs.
     pub running: bool,
+    /// Its first process, if it has one.
+    pub pid: Option<u32>,
+    /// Whether it has ended at least once.
+    pub has_run_before: bool,
+    /// Its network, as `docker run --network` says it.
+    pub network_mode: String,
     /// When Docker starts it by itself, as `docker run --restart` says it.
     pub restart: String,
     /// Its variables, as NAME=VALUE.
     pub variables: Vec<String>,
-    /// What its program was called with.
+    /// The program of its first process.
+    pub program: String,
+    /// What that was called with.
     pub arguments: Vec<String>,
+    /// Its mounts: each path in it, and the host's path behind that.
+    pub mounts: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Service {
@@ -732,16 +758,6 @@ impl Service {
             .find(|(known, _)| *known == name)
             .map(|(_, value)| value)
             .filter(|value| !value.is_empty())
-    }
-
-    /// What follows a flag, with a blank or an equals sign between them.
-    pub fn argument(&self, flag: &str) -> Option<&str> {
-        let mut rest = self.arguments.iter();
-        let found = rest.find_map(|argument| argument.strip_prefix(flag))?;
-        match found.strip_prefix('=') {
-            Some(value) => Some(value),
-            None => rest.next().map(String::as_str).filter(|_| found.is_empty()),
-        }
     }
 }
 
@@ -880,19 +896,13 @@ mod tests {
     }
 
     #[test]
-    fn flags_and_variables_are_found_in_either_form() {
+    fn a_variable_is_found_unless_it_is_empty() {
         let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
         let service = Service {
-            running: true,
-            restart: "always".to_owned(),
             variables: texts(&["PATH=/bin", "WEAVE_PASSWORD=a=b", "EMPTY="]),
-            arguments: texts(&["--port", "6783", "--mtu=8916", "--no-dns"]),
+            ..Service::default()
         };
         assert_eq!(service.variable("WEAVE_PASSWORD"), Some("a=b"));
         assert_eq!(service.variable("EMPTY"), None);
-        assert_eq!(service.argument("--port"), Some("6783"));
-        assert_eq!(service.argument("--mtu"), Some("8916"));
-        assert_eq!(service.argument("--no"), None);
-        assert_eq!(service.argument("--no-dns"), None);
     }
 }

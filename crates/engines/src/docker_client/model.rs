@@ -42,7 +42,9 @@ objects! {
     struct ContainerDetails {
         id: String = "Id",
         name: String = "Name",
+        program: String = "Path",
         args: Vec<String> = "Args",
+        mounts: Vec<Mount> = "Mounts",
         hosts_path: String = "HostsPath",
         resolv_conf_path: PathBuf = "ResolvConfPath",
         state: Option<State> = "State",
@@ -56,7 +58,13 @@ objects! {
         pid: i64 = "Pid",
         error: String = "Error",
         started_at: String = "StartedAt",
+        finished_at: String = "FinishedAt",
         health: Health = "Health",
+    }
+
+    struct Mount {
+        source: PathBuf = "Source",
+        destination: PathBuf = "Destination",
     }
 
     struct Health {

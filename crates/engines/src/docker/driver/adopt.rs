@@ -68,7 +68,7 @@ mod tests {
             docker.contents().containers.get_mut(ID).unwrap()["NetworkSettings"] = settings;
             let api = docker.open().await;
             for expected in [&["c1"][..], &[]] {
-                let adopted = adopt(&router.client, &api).await.unwrap();
+                let adopted = adopt(&router.client, &api, true).await.unwrap();
                 assert_eq!(adopted.containers, expected, "{adopted:?}");
             }
             assert_eq!(router.held(), [cidr("10.32.0.9/16")]);

@@ -129,7 +129,7 @@ impl Ends {
 }
 
 /// What the host's end of an endpoint's interface is called; none if the id cannot be one.
-pub(crate) fn host_end(endpoint: &str) -> Option<String> {
+pub fn host_end(endpoint: &str) -> Option<String> {
     Some(Ends::of(endpoint).ok()?.host)
 }
 

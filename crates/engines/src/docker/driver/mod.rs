@@ -47,7 +47,7 @@ use crate::calls::hint;
 
 pub(crate) use adopt::adopt_endpoint;
 pub use docker_network::{DOCKER_NETWORK, remove_docker_network};
-pub(crate) use link::host_end;
+pub use link::host_end;
 pub(crate) use network_options::NetworkOptions;
 use pool::Pool;
 use reserved_addresses::ReservedAddresses;

@@ -16,7 +16,9 @@ use weft_api::types::Network;
 use super::options::show_address;
 use super::{Body, Proxy, ProxyError, RUNTIME, full, is_runc};
 use crate::docker::driver::is_our_driver;
-use crate::docker::runtime::bundle::{NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, refuses, wanted_cidr};
+use crate::docker::runtime::bundle::{
+    NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, WITHOUT_DNS, refuses, wanted_cidr,
+};
 use crate::docker::runtime::resolv_conf::{self, search_domains};
 use crate::docker_client::model;
 use crate::take_object;
@@ -100,6 +102,7 @@ impl Proxy {
         for (asked, name) in [
             (options.no_multicast_route, NO_MULTICAST_ROUTE),
             (options.no_rewrite_hosts, NO_REWRITE_HOSTS),
+            (options.without_dns, WITHOUT_DNS),
         ] {
             if asked {
                 container.add_variable(name, "1");

@@ -6,7 +6,7 @@
 //!
 //! Invariant: dockerd's socket is never taken for ours, wherever the router's socket is.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -75,16 +75,7 @@ impl Place {
             .set_len(0)
             .and_then(|()| writeln!(lock, "{}", std::process::id()));
         note.map_err(cannot("write", &path))?;
-        let (held, listener) = HeldSocket::bind(socket)?;
-        let open = || -> io::Result<()> {
-            let (mode, group) = match fs::metadata(docker) {
-                Ok(docker) => (docker.mode() & 0o666, Some(docker.gid())),
-                Err(_) => (0o600, None),
-            };
-            chown(socket, None, group)?;
-            fs::set_permissions(socket, fs::Permissions::from_mode(mode))
-        };
-        open().map_err(cannot("open", socket))?;
+        let (held, listener) = listen(socket, docker)?;
         let place = Self {
             socket: held,
             _lock: lock,
@@ -97,6 +88,27 @@ impl AsRef<HeldSocket> for Place {
     fn as_ref(&self) -> &HeldSocket {
         &self.socket
     }
+}
+
+/// Listens on a socket with the group and mode of Docker's, in a folder that is made if it is missing.
+///
+/// # Errors
+/// See [`HeldSocket::bind`].
+pub fn listen(socket: &Path, docker: &Path) -> anyhow::Result<(HeldSocket, UnixListener)> {
+    if let Some(dir) = socket.parent() {
+        fs::create_dir_all(dir).map_err(cannot("make", dir))?;
+    }
+    let listening = HeldSocket::bind(socket)?;
+    let open = || -> io::Result<()> {
+        let (mode, group) = match fs::metadata(docker) {
+            Ok(docker) => (docker.mode() & 0o666, Some(docker.gid())),
+            Err(_) => (0o600, None),
+        };
+        chown(socket, None, group)?;
+        fs::set_permissions(socket, fs::Permissions::from_mode(mode))
+    };
+    open().map_err(cannot("open", socket))?;
+    Ok(listening)
 }
 
 /// Whether a path is another, or is a link to where that would be.
@@ -143,23 +155,23 @@ pub fn is_other(socket: &Path, arguments: &[OsString]) -> bool {
     is_other_program(socket) || has_other_arguments(socket, arguments)
 }
 
-fn has_other_arguments(socket: &Path, arguments: &[OsString]) -> bool {
-    let line = holder(socket)
-        .and_then(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok())
-        .unwrap_or_default();
+fn has_other_arguments(socket: &Path, wanted: &[OsString]) -> bool {
+    arguments(socket).is_some_and(|found| found != wanted)
+}
+
+/// The further arguments that a router gave the proxy on this socket; none if there is none, or it was started by hand.
+pub fn arguments(socket: &Path) -> Option<Vec<OsString>> {
+    let line = fs::read(format!("/proc/{}/cmdline", holder(socket)?)).ok()?;
     let words: Vec<&[u8]> = line
         .strip_suffix(b"\0")
         .unwrap_or(&line)
         .split(|b| *b == 0)
         .collect();
-    match words[..] {
-        // Another one was started by hand.
-        [_, b"proxy", b"--socket", _, ref rest @ ..] => !rest
-            .iter()
-            .copied()
-            .eq(arguments.iter().map(|word| word.as_bytes())),
-        _ => false,
-    }
+    let [_, b"proxy", b"--socket", _, ref rest @ ..] = words[..] else {
+        return None;
+    };
+    let word = |bytes: &&[u8]| OsStr::from_bytes(bytes).to_owned();
+    Some(rest.iter().map(word).collect())
 }
 
 fn is_other_program(socket: &Path) -> bool {

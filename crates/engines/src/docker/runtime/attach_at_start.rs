@@ -166,7 +166,7 @@ fn point_at_resolver(bundle: &Bundle, record: &Record, network: &Network) {
     let (Some(resolver), Some(domain)) = (network.dns, &network.domain) else {
         return;
     };
-    if record.chose_dns || !record.networks.is_empty() {
+    if record.chose_dns || bundle.keeps_resolvers() || !record.networks.is_empty() {
         return;
     }
     let change = |text: &str| with_resolver(text, resolver, domain, record.chose_search);

@@ -60,6 +60,11 @@ impl Bundle {
         is_on(self.env(), NO_REWRITE_HOSTS)
     }
 
+    /// Whether its environment asks for the name servers that Docker gave it.
+    pub fn keeps_resolvers(&self) -> bool {
+        is_on(self.env(), WITHOUT_DNS)
+    }
+
     /// Whether its environment asks for multicast to go over Docker's networks.
     pub fn keeps_multicast(&self) -> bool {
         is_on(self.env(), NO_MULTICAST_ROUTE)
@@ -176,6 +181,7 @@ pub(crate) fn addresses(wanted: Option<&str>) -> anyhow::Result<Vec<AddressSpec>
 
 /// Switches of a container's environment.
 pub(crate) const NO_REWRITE_HOSTS: &str = "WEFT_NO_REWRITE_HOSTS";
+pub(crate) const WITHOUT_DNS: &str = "WEFT_WITHOUT_DNS";
 pub(crate) const NO_MULTICAST_ROUTE: &str = "WEFT_NO_MULTICAST_ROUTE";
 /// The value of `WEFT_CIDR` that keeps a container off the network, in any case.
 const REFUSED: &str = "none";

@@ -16,7 +16,7 @@
 mod attach_at_start;
 pub(crate) mod bundle;
 mod command;
-mod files;
+pub(crate) mod files;
 pub mod hook;
 pub mod hosts;
 pub mod late;

@@ -1,0 +1,119 @@
+//! What Weave Net has on this host: its router, and the containers that use it.
+
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use weft_api::{Cidr, ContainerId};
+use weft_engines::Container;
+use weft_engines::attach::IFNAME;
+use weft_engines::docker::adopt::waiting::waits;
+use weft_engines::docker_client::{Docker, Service};
+use weft_linux::attach::inspect;
+
+use super::BRIDGE;
+use super::weave_net::{Report, WeaveNet};
+use crate::commands::env::DOCKER_SOCKET;
+use crate::weave_name;
+
+/// Weave Net's router on this host.
+pub(super) struct Found {
+    pub(super) weave: WeaveNet,
+    pub(super) report: Report,
+    /// The name of its container.
+    pub(super) container: String,
+    pub(super) service: Service,
+    pub(super) docker: Docker,
+}
+
+/// A container of Docker's that is on the network, or will be when it starts.
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) id: ContainerId,
+    pub(super) name: String,
+    pub(super) state: State,
+}
+
+/// How a [`Member`] is on the network.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// It runs with these addresses.
+    Running(Vec<Cidr>),
+    /// It does not run, and was created through the proxy.
+    StoppedOfProxy,
+    /// It does not run, and is on a network of the plugin.
+    StoppedOfPlugin,
+}
+
+impl Member {
+    /// Its addresses on the network.
+    pub(super) fn addresses(&self) -> &[Cidr] {
+        match &self.state {
+            State::Running(addresses) => addresses,
+            State::StoppedOfProxy | State::StoppedOfPlugin => &[],
+        }
+    }
+}
+
+impl Found {
+    pub(super) async fn detect() -> anyhow::Result<Self> {
+        let container = weave_name::container_name();
+        let docker = Docker::open_at(DOCKER_SOCKET.as_ref()).await?;
+        let service = docker.service(&container).await?;
+        let service = service.filter(|service| service.running).with_context(|| {
+            format!(
+                "Docker has no running container {container}: only what `weave launch` has started can be moved, and not Kubernetes' Weave Net"
+            )
+        })?;
+        let is_bridge = Path::new("/sys/class/net").join(BRIDGE).join("bridge");
+        ensure!(
+            is_bridge.is_dir(),
+            "Weave Net's `{BRIDGE}` is not a bridge but an Open vSwitch datapath, whose ports cannot be moved while in use: start Weave Net again without WEAVE_NO_BRIDGED_FASTDP first"
+        );
+        let weave = WeaveNet::of(&service);
+        Ok(Self {
+            report: weave.report().await?,
+            weave,
+            container,
+            service,
+            docker,
+        })
+    }
+}
+
+/// The containers of this Docker that use the network, by name.
+pub(super) async fn members(docker: &Docker) -> anyhow::Result<Vec<Member>> {
+    let is_plugin = |driver: &str| weave_name::drivers(true).contains(&driver);
+    let networks = docker.containers_on(is_plugin).await?;
+    let of_plugin: Vec<String> = networks.into_iter().flat_map(|(_, names)| names).collect();
+    let mut members = Vec::new();
+    for listed in docker.containers().await? {
+        let (id, name) = (listed.id, listed.name.trim_start_matches('/').to_owned());
+        let state = if listed.running {
+            let addresses = addresses_of(docker, &id).await;
+            (!addresses.is_empty()).then_some(State::Running(addresses))
+        } else if of_plugin.contains(&name) {
+            Some(State::StoppedOfPlugin)
+        } else {
+            let service = docker.service(id.as_str()).await?;
+            service.filter(waits).map(|_| State::StoppedOfProxy)
+        };
+        members.extend(state.map(|state| Member { id, name, state }));
+    }
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(members)
+}
+
+/// A container's addresses on the network; none if it has just ended.
+async fn addresses_of(docker: &Docker, id: &ContainerId) -> Vec<Cidr> {
+    let Some(ns) = Container::of_id(id, Some(docker))
+        .await
+        .and_then(|it| it.ns)
+    else {
+        return Vec::new();
+    };
+    let views = inspect(&ns, IFNAME).await.unwrap_or_default();
+    let addresses = views.iter().flat_map(|view| &view.addresses);
+    addresses
+        .map(|(addr, prefix)| Cidr::of(*addr, *prefix))
+        .collect()
+}

@@ -1,0 +1,237 @@
+//! What becomes of each setting, container and name of a host: all of it for a dry run, and what is lost as warnings
+//! before a real one.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde::Serialize;
+use weft_engines::docker::proxy::Daemon;
+use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
+use weft_linux::Netlink;
+
+use super::boot::{self, Boot};
+use super::found::{Found, Member, State, members};
+use super::record::Record;
+use super::settings::{Fate, Settings};
+use super::{BRIDGE, addresses, back, names, take_over};
+use crate::commands::env::DOCKER_SOCKET;
+use crate::output::{joined, table};
+use crate::weave::programs;
+
+/// The consequences of one step on this host.
+#[derive(Debug, Default, Serialize)]
+#[serde(transparent)]
+pub(super) struct Plan(Vec<Item>);
+
+#[derive(Debug, Serialize)]
+struct Item {
+    kind: &'static str,
+    subject: String,
+    outcome: String,
+    /// Whether something that works now will not.
+    warning: bool,
+}
+
+impl Plan {
+    /// For the move of this host.
+    pub(super) async fn of(found: &Found, settings: &Settings) -> anyhow::Result<Self> {
+        let mut plan = Self::default();
+        for (flag, fate) in settings.fates() {
+            match fate {
+                Fate::Kept => plan.add("setting", flag, "is kept"),
+                Fate::Needless => plan.add("setting", flag, "is not needed"),
+                Fate::Lost(why) => plan.warn("setting", flag, format!("is not kept: {why}")),
+            }
+        }
+        let members = members(&found.docker).await?;
+        plan.add_containers(found, &members).await?;
+        for record in names::own(&found.report) {
+            plan.add("name", record.name, format!("stays at {}", record.addr));
+        }
+        plan.add_range(found, &members);
+        plan.add_links(found, settings).await?;
+        for program in programs::installed() {
+            let kept = programs::aside(&program);
+            let outcome = format!("becomes a link to weft, and is kept as {}", kept.display());
+            plan.add("file", program.display(), outcome);
+        }
+        plan.add(
+            "file",
+            DAEMON_JSON,
+            "gets the runtime `weft`, as by `weft setup docker`",
+        );
+        plan.add_boot(&found.service.restart);
+        Ok(plan)
+    }
+
+    /// For `back` on the first host before `finish`.
+    pub(super) fn of_leaving_first_host() -> Self {
+        let mut plan = Self::default();
+        let outcome = "lose those that have not, until they go back too";
+        plan.warn("hosts", "that have moved", outcome);
+        plan
+    }
+
+    /// For `back` on a host that has moved; `here` is the report of its router, if that runs.
+    pub(super) async fn of_way_back(record: &Record, here: Option<&weft_api::Report>) -> Self {
+        let mut plan = Self::default();
+        plan.add("container", &record.container, "is started again");
+        let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
+        for name in users_of_runtime(Path::new(DAEMON_JSON), &daemon).await {
+            let outcome =
+                "was created for weft: it stays on the network until it stops; create it anew then";
+            plan.warn("container", name, outcome);
+        }
+        for name in here.into_iter().flat_map(back::own_names) {
+            plan.add("name", &name.name, format!("stays at {}", name.address));
+        }
+        for program in &record.programs {
+            plan.add("file", program.display(), "is Weave Net's again");
+        }
+        plan
+    }
+
+    async fn add_containers(&mut self, found: &Found, members: &[Member]) -> anyhow::Result<()> {
+        for member in members {
+            let outcome = match &member.state {
+                State::Running(addresses) => format!("keeps running at {}", joined(addresses, " ")),
+                State::StoppedOfProxy => "is stopped, and is attached when it starts".to_owned(),
+                State::StoppedOfPlugin => "is stopped, and stays on its Docker network".to_owned(),
+            };
+            self.add("container", &member.name, outcome);
+        }
+        let dockers = found.docker.containers().await?.into_iter();
+        let dockers: BTreeSet<String> = dockers.map(|it| it.id.to_string()).collect();
+        let owned = found.weave.owned(&found.report).await?;
+        for owned in owned
+            .iter()
+            .filter(|it| addresses::is_foreign(it, &dockers))
+        {
+            let outcome = format!(
+                "is not Docker's, and keeps {} until CNI frees it",
+                joined(&owned.addrs, " ")
+            );
+            self.add("container", &owned.container, outcome);
+        }
+        Ok(())
+    }
+
+    fn add_range(&mut self, found: &Found, members: &[Member]) {
+        let Some(ipam) = &found.report.ipam else {
+            return;
+        };
+        let absent = found
+            .report
+            .parts()
+            .filter(|part| part.is_known_peer == Some(false));
+        for host in BTreeSet::from_iter(absent.map(|it| format!("{}({})", it.peer, it.nickname))) {
+            self.add(
+                "host",
+                host,
+                "has moved or is down; `finish` waits until it has moved",
+            );
+        }
+        let blocks = addresses::own_blocks(&found.report, &BTreeSet::new());
+        if blocks.is_empty() {
+            let outcome = "has no part on this host: once moved, it gets new addresses only from other moved hosts, until `finish`";
+            self.warn("subnet", ipam.default_subnet, outcome);
+        } else {
+            let outcome = format!(
+                "gives this host's new containers {} until `finish`",
+                joined(blocks, " ")
+            );
+            self.add("subnet", ipam.default_subnet, outcome);
+        }
+        let others = addresses::other_subnets(&found.report, members);
+        for subnet in others
+            .iter()
+            .filter(|it| it.prefix() > ipam.default_subnet.prefix())
+        {
+            let outcome = "is not guarded: until `finish`, name the addresses of new containers in it on moved hosts, or one may be given out twice";
+            self.warn("subnet", subnet, outcome);
+        }
+    }
+
+    async fn add_links(&mut self, found: &Found, settings: &Settings) -> anyhow::Result<()> {
+        let links = Netlink::new()?;
+        for (addr, prefix) in links.list_addresses(BRIDGE).await? {
+            self.add("address", format!("{addr}/{prefix}"), "stays exposed");
+        }
+        let (theirs, ours) = (links.mtu(BRIDGE).await?, settings.mtu());
+        if theirs != ours {
+            self.add(
+                "MTU",
+                theirs,
+                format!("becomes {ours}; open connections adapt"),
+            );
+        }
+        for port in links.list_ports(BRIDGE).await? {
+            if let Some(bridge) = port.strip_prefix("vethwebl") {
+                let outcome =
+                    format!("is no longer joined: run `weft attach-bridge {bridge}` afterwards");
+                self.warn("bridge", bridge, outcome);
+            }
+        }
+        let vxlan = take_over::vxlan(found.report.router.port);
+        if links.exists(&vxlan).await? {
+            self.add("link", vxlan, "is removed, since weft needs its port");
+        }
+        if found.report.has_fast_datapath() {
+            let outcome = "is used only on --trusted-subnets; the router encrypts all other traffic, which takes more processor time";
+            self.warn("datapath", "fastdp", outcome);
+        }
+        Ok(())
+    }
+
+    fn add_boot(&mut self, restart: &str) {
+        let (changes, starts) = Boot::plan(restart);
+        if changes.disables_theirs {
+            self.add("service", boot::THEIRS, "is disabled");
+        }
+        if starts {
+            self.add("service", boot::OURS, "starts weft at boot");
+        } else {
+            let outcome =
+                "is not enabled, so weft does not start at boot: docs/install.md says how it does";
+            self.warn("service", boot::OURS, outcome);
+        }
+    }
+
+    fn add(&mut self, kind: &'static str, subject: impl ToString, outcome: impl ToString) {
+        self.0.push(Item {
+            kind,
+            subject: subject.to_string(),
+            outcome: outcome.to_string(),
+            warning: false,
+        });
+    }
+
+    fn warn(&mut self, kind: &'static str, subject: impl ToString, outcome: impl ToString) {
+        self.0.push(Item {
+            kind,
+            subject: subject.to_string(),
+            outcome: outcome.to_string(),
+            warning: true,
+        });
+    }
+
+    /// One item a line; warnings are marked with `!`.
+    pub(super) fn table(&self) -> String {
+        let row = |item: &Item| {
+            let mark = if item.warning { "!" } else { " " };
+            vec![
+                format!("{mark} {}", item.kind),
+                item.subject.clone(),
+                item.outcome.clone(),
+            ]
+        };
+        table(&Vec::from_iter(self.0.iter().map(row)))
+    }
+
+    /// The warnings, as sentences.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let warnings = self.0.iter().filter(|item| item.warning);
+        let sentence = |item: &Item| format!("the {} {} {}", item.kind, item.subject, item.outcome);
+        warnings.map(sentence).collect()
+    }
+}

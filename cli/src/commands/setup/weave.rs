@@ -1,0 +1,91 @@
+//! `weft setup weave`: all that scripts for Weave Net need on a host.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{bail, ensure};
+use clap::{Args, Command, FromArgMatches};
+use weft_api::Client;
+use weft_engines::docker_client::Docker;
+
+use super::docker::{self, SetupDockerArgs};
+use crate::caller::{Caller, Done};
+use crate::commands::env::DOCKER_SOCKET;
+use crate::weave::programs;
+use crate::weave_name::{self, NAME};
+
+/// Arguments of `setup weave`.
+#[derive(Debug, Clone, Args)]
+pub struct SetupWeaveArgs {
+    /// Take it away again, and put Weave Net's programs back
+    #[arg(long)]
+    pub undo: bool,
+    /// Where shells find programs
+    #[arg(long, value_name = "DIR", default_value = "/usr/local/bin")]
+    pub bin_dir: PathBuf,
+}
+
+pub(super) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
+    let link = args.bin_dir.join(NAME);
+    if link.symlink_metadata().is_ok() && !programs::is_ours(&link) && !programs::is_script(&link) {
+        bail!(
+            "{} is another program: move it out of the way, or choose another --bin-dir",
+            link.display()
+        );
+    }
+    let folder = programs::plugin_folder();
+    let plugins = programs::plugins(&folder).filter(|plugin| plugin.symlink_metadata().is_ok());
+    let all: Vec<PathBuf> = plugins.chain([link.clone()]).collect();
+    if args.undo {
+        return all.iter().try_for_each(|path| programs::restore(path));
+    }
+    if all
+        .iter()
+        .any(|path| path.exists() && !programs::is_ours(path))
+    {
+        refuse_beside_weave_net().await?;
+    }
+    all.iter().try_for_each(|path| programs::replace(path))?;
+    caller.output.note(&format!(
+        "{} is weft: `weave launch` starts it",
+        link.display()
+    ));
+    if Path::new(DOCKER_SOCKET).exists() {
+        let notes = set_up_docker(&caller.client).await?;
+        caller.explain(&notes);
+    } else {
+        caller.output.note("Docker is not running: run this again once it is, or containers start before their interface is there");
+    }
+    Ok(())
+}
+
+/// Installs Weave Net's CNI plugins, as `weave setup` does.
+pub(super) async fn install_plugins(folder: &Path, undo: bool) -> anyhow::Result<()> {
+    let mut plugins = programs::plugins(folder);
+    if undo {
+        return plugins.try_for_each(|path| programs::restore(&path));
+    }
+    if programs::plugins(folder).any(|path| path.exists() && !programs::is_ours(&path)) {
+        refuse_beside_weave_net().await?;
+    }
+    plugins.try_for_each(|path| programs::replace(&path))
+}
+
+/// A Weave Net that runs needs its programs.
+async fn refuse_beside_weave_net() -> anyhow::Result<()> {
+    let Ok(docker) = Docker::open_at(DOCKER_SOCKET.as_ref()).await else {
+        return Ok(());
+    };
+    let found = docker.service(&weave_name::container_name()).await?;
+    ensure!(
+        found.is_none_or(|router| !router.running),
+        "Weave Net runs on this host: `weft migrate` moves it to weft, and replaces its programs too"
+    );
+    Ok(())
+}
+
+/// Runs `weft setup docker`; returns notes for the user.
+pub(crate) async fn set_up_docker(router: &Client) -> anyhow::Result<Vec<String>> {
+    let command = SetupDockerArgs::augment_args(Command::new("docker"));
+    let defaults = SetupDockerArgs::from_arg_matches(&command.try_get_matches_from(["docker"])?)?;
+    docker::setup(&defaults, router).await
+}

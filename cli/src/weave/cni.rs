@@ -1,0 +1,279 @@
+//! Weave Net's two CNI plugins, for network configurations that name them.
+//!
+//! `weave-net` translates the configuration and runs weft's own plugin with it. `weave-ipam` only allocates, for plugins
+//! that make the interface themselves. Both also speak the versions 0.1.0 and 0.2.0, as Weave Net's did.
+
+use std::io::{Read, Write};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use serde_json::{Map, Value, json};
+use tokio::time::timeout;
+use weft_api::{Cidr, Client, ContainerId, routes};
+use weft_linux::executor::block_on;
+
+use crate::weave_name::{NAME, variable};
+use crate::with_causes;
+
+/// The name of the plugin that attaches.
+pub const NET: &str = "weave-net";
+/// The name of the plugin that allocates.
+pub const IPAM: &str = "weave-ipam";
+
+/// The versions whose results have `ip4` in place of `ips`; the first is that of a configuration without one.
+const OLD_VERSIONS: [&str; 2] = ["0.1.0", "0.2.0"];
+const VERSIONS: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1"];
+/// The longest configuration that is read, in bytes.
+const MAX_CONFIG: u64 = 1 << 20;
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The first error code that the specification leaves to plugins.
+const FAILED: u32 = 100;
+
+/// Who holds the addresses of `weave-ipam`, and those that Weave Net gave out before a migration.
+pub(crate) fn holder(container: &str) -> anyhow::Result<ContainerId> {
+    Ok(ContainerId::new(format!("{HOLDER_PREFIX}{container}"))?)
+}
+
+/// What those ids begin with.
+pub(crate) const HOLDER_PREFIX: &str = "weave-ipam:";
+
+/// Runs the plugin of this name, [`NET`] or [`IPAM`], as the environment and standard input say.
+pub fn run(name: &str) -> ExitCode {
+    let mut text = String::new();
+    let _ = std::io::stdin().take(MAX_CONFIG).read_to_string(&mut text);
+    let config = serde_json::from_str::<Map<_, _>>(&text).map(Value::Object);
+    let version = config
+        .as_ref()
+        .ok()
+        .and_then(|it| it["cniVersion"].as_str());
+    let version = version
+        .filter(|it| !it.is_empty())
+        .unwrap_or(OLD_VERSIONS[0])
+        .to_owned();
+    let answer = match (variable("CNI_COMMAND").as_deref(), config) {
+        (Some("VERSION"), _) => Ok(Some(json!({ "supportedVersions": VERSIONS }))),
+        (Some(command), Ok(config)) => answer(name, command, &config, &version),
+        (Some(_), Err(error)) => Err(anyhow!(
+            "the network configuration is not a JSON object: {error}"
+        )),
+        (None, _) => Err(anyhow!(
+            "CNI_COMMAND is missing: container engines run this program"
+        )),
+    };
+    let (printed, code) = match answer {
+        Ok(answer) => (answer, ExitCode::SUCCESS),
+        Err(error) => (
+            Some(json!({ "code": FAILED, "msg": with_causes(&error) })),
+            ExitCode::FAILURE,
+        ),
+    };
+    if let Some(mut printed) = printed {
+        printed["cniVersion"] = json!(version);
+        // A write fails only if the caller has stopped waiting.
+        let _ = writeln!(std::io::stdout(), "{printed}");
+    }
+    code
+}
+
+fn answer(
+    name: &str,
+    command: &str,
+    config: &Value,
+    version: &str,
+) -> anyhow::Result<Option<Value>> {
+    let socket = variable("WEFT_SOCKET").unwrap_or_else(|| routes::DEFAULT_SOCKET.to_owned());
+    let client = Client::new(socket).patient();
+    let container = || holder(&variable("CNI_CONTAINERID").context("CNI_CONTAINERID is missing")?);
+    let result = match (name, command) {
+        (IPAM, "ADD") => Some(block_on(allocate(
+            &client,
+            &container()?,
+            &config["ipam"],
+        ))??),
+        (IPAM, "DEL") => block_on(client.free_all(&container()?))?.map(|_| None)?,
+        (IPAM, _) => bail!("{IPAM} has no command {command}"),
+        (_, "ADD") => {
+            let mtu = block_on(client.network())??.mtu;
+            check(config, mtu)?;
+            delegate(&translated(config, version))?
+        }
+        (_, "DEL") => {
+            delegate(&translated(config, version))?;
+            // The container may be from before a migration. If this fails, the engine asks again.
+            block_on(client.free_all(&container()?))?.map(|_| None)?
+        }
+        (_, _) => delegate(&translated(config, version))?,
+    };
+    let is_old = OLD_VERSIONS.contains(&version);
+    Ok(result.map(|result| if is_old { in_old_form(&result) } else { result }))
+}
+
+async fn allocate(client: &Client, holder: &ContainerId, ipam: &Value) -> anyhow::Result<Value> {
+    let subnet: Option<Cidr> =
+        serde_json::from_value(ipam["subnet"].clone()).context("ipam.subnet")?;
+    let asked = timeout(ADDRESS_TIMEOUT, client.allocate(holder, subnet)).await;
+    let cidr = asked.context("no address is free: see `weft status ipam`")??;
+    let mut ip =
+        json!({ "version": if cidr.addr().is_ipv4() { "4" } else { "6" }, "address": cidr });
+    if let Some(gateway) = ipam["gateway"].as_str() {
+        ip["gateway"] = json!(gateway);
+    }
+    Ok(json!({ "ips": [ip], "routes": ipam["routes"].as_array().cloned().unwrap_or_default() }))
+}
+
+/// Refuses what Weave Net refused, and what weft cannot do for one network alone.
+fn check(config: &Value, mtu: u16) -> anyhow::Result<()> {
+    for key in ["isGateway", "ipMasq"] {
+        ensure!(
+            config[key] != true,
+            "{NET} does not support `{key}`: leave it out"
+        );
+    }
+    let bridge = config["bridge"].as_str().unwrap_or(NAME);
+    ensure!(
+        bridge == NAME,
+        "containers go on the router's bridge, not on {bridge}: leave `bridge` out"
+    );
+    ensure!(
+        config["mtu"]
+            .as_u64()
+            .is_none_or(|given| given == 0 || given == u64::from(mtu)),
+        "all containers have the router's MTU, {mtu}: leave `mtu` out, or launch the routers with WEAVE_MTU"
+    );
+    Ok(())
+}
+
+/// The configuration for weft's plugin that has the same effect.
+fn translated(config: &Value, version: &str) -> Value {
+    let version = if OLD_VERSIONS.contains(&version) {
+        VERSIONS[2]
+    } else {
+        version
+    };
+    let mut ours = json!({ "cniVersion": version, "type": weft_engines::cni::NAME, "ipam": {} });
+    for key in ["name", "prevResult", "args", "cni.dev/valid-attachments"] {
+        if let Some(value) = config.get(key) {
+            ours[key] = value.clone();
+        }
+    }
+    let ipam = &config["ipam"];
+    for key in ["type", "subnet"] {
+        if let Some(value) = ipam.get(key).filter(|value| *value != IPAM && *value != "") {
+            ours["ipam"][key] = value.clone();
+        }
+    }
+    let mut routes = ipam["routes"].as_array().cloned().unwrap_or_default();
+    match ipam["gateway"].as_str() {
+        Some(gateway) => {
+            if routes.is_empty() {
+                routes.push(json!({ "dst": "0.0.0.0/0" }));
+            }
+            for route in routes.iter_mut().filter_map(Value::as_object_mut) {
+                route.entry("gw").or_insert_with(|| json!(gateway));
+            }
+        }
+        // The way out is through the host, which is exposed for that.
+        None if routes.is_empty() => {
+            ours["isDefaultGateway"] = json!(true);
+            ours["ipMasq"] = json!(true);
+        }
+        None => {}
+    }
+    ours["ipam"]["routes"] = json!(routes);
+    ours
+}
+
+/// Runs weft's plugin; returns its result, if it has one.
+fn delegate(config: &Value) -> anyhow::Result<Option<Value>> {
+    let mut plugin = Command::new("/proc/self/exe");
+    plugin
+        .arg0(weft_engines::cni::NAME)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut plugin = plugin.spawn().context("cannot run weft's plugin")?;
+    if let Some(mut input) = plugin.stdin.take() {
+        input.write_all(config.to_string().as_bytes())?;
+    }
+    let ended = plugin.wait_with_output()?;
+    let printed = serde_json::from_slice::<Map<_, _>>(&ended.stdout)
+        .map(Value::Object)
+        .ok();
+    if ended.status.success() {
+        return Ok(printed);
+    }
+    let error = printed.unwrap_or_default();
+    let parts = ["msg", "details"]
+        .into_iter()
+        .filter_map(|key| error[key].as_str());
+    bail!("{}", Vec::from_iter(parts).join(": "))
+}
+
+/// A result as versions before 0.3.0 have it.
+fn in_old_form(result: &Value) -> Value {
+    let list = |key: &str| result[key].as_array().into_iter().flatten();
+    let mut old = json!({ "dns": result.get("dns").cloned().unwrap_or_else(|| json!({})) });
+    for (key, is_ipv6) in [("ip4", false), ("ip6", true)] {
+        let is_of_family =
+            |text: &Value| text.as_str().is_some_and(|it| it.contains(':') == is_ipv6);
+        if let Some(ip) = list("ips").find(|ip| is_of_family(&ip["address"])) {
+            let routes = Vec::from_iter(list("routes").filter(|route| is_of_family(&route["dst"])));
+            old[key] = json!({ "ip": ip["address"], "routes": routes });
+            if let Some(gateway) = ip.get("gateway") {
+                old[key]["gateway"] = gateway.clone();
+            }
+        }
+    }
+    old
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routes_lead_where_weave_net_had_them_lead() {
+        let of = |ipam: Value| {
+            translated(
+                &json!({ "name": "weave", "hairpinMode": true, "ipam": ipam }),
+                "0.2.0",
+            )
+        };
+        let expected = json!({
+            "cniVersion": "0.3.0", "name": "weave", "type": "weft-cni",
+            "isDefaultGateway": true, "ipMasq": true, "ipam": { "routes": [] },
+        });
+        assert_eq!(of(json!({ "type": IPAM })), expected);
+        let default = json!([{ "dst": "0.0.0.0/0", "gw": "10.32.0.1" }]);
+        assert_eq!(
+            of(json!({ "gateway": "10.32.0.1" }))["ipam"]["routes"],
+            default
+        );
+        let named = of(json!({ "routes": [{ "dst": "10.9.0.0/16", "gw": "10.32.0.9" }] }));
+        assert_eq!(
+            (
+                &named["isDefaultGateway"],
+                &named["ipam"]["routes"][0]["gw"]
+            ),
+            (&Value::Null, &json!("10.32.0.9"))
+        );
+    }
+
+    #[test]
+    fn keys_that_cannot_be_obeyed_are_refused_by_name() {
+        for (key, value) in [
+            ("ipMasq", json!(true)),
+            ("bridge", json!("br0")),
+            ("mtu", json!(9000)),
+        ] {
+            let error = check(&json!({ key: value }), 1376).unwrap_err().to_string();
+            assert!(error.contains(key), "{error}");
+        }
+        check(
+            &json!({ "ipMasq": false, "bridge": "weave", "mtu": 1376 }),
+            1376,
+        )
+        .unwrap();
+    }
+}

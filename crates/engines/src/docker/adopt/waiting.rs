@@ -1,0 +1,62 @@
+//! Containers that Weave Net's proxy created. Their first process waits for the interface before it runs their
+//! program, and at each start somebody must attach them.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use tokio::time::timeout;
+use tracing::warn;
+use weft_api::{Cidr, Client, ContainerId};
+
+use crate::attach::make_ranges;
+use crate::attach::obtain::Obtained;
+use crate::docker::runtime::bundle::{addresses, wanted_cidr};
+use crate::docker::runtime::hosts;
+use crate::docker_client::{Docker, Service};
+
+/// That first process.
+const PROGRAM: &str = "/w/w";
+/// The name of weft's bridge where it has replaced Weave Net. Elsewhere Weave Net may be running beside it.
+const BRIDGE: &str = "weave";
+/// How long an address may take; other containers wait meanwhile.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether a container is one of these, with a network namespace of its own.
+pub fn waits(container: &Service) -> bool {
+    let mode = &container.network_mode;
+    container.program == PROGRAM && mode != "host" && !mode.starts_with("container:")
+}
+
+/// The addresses to attach a started container with: those that it holds. One that waits gets some if it has none, and
+/// its host name leads to them before its program can ask.
+pub(crate) async fn prepare(
+    router: &Client,
+    docker: &Docker,
+    id: &ContainerId,
+    container: &Service,
+) -> anyhow::Result<Vec<Cidr>> {
+    let mut held = router.addresses(id).await?;
+    if !waits(container) {
+        return Ok(held);
+    }
+    let network = router.network().await?;
+    if network.bridge != BRIDGE {
+        return Ok(held);
+    }
+    if held.is_empty() {
+        let wanted = addresses(wanted_cidr(container.variables.iter().map(String::as_str)))?;
+        make_ranges(router, &wanted).await?;
+        let mut obtained = Obtained::begin(router, id).await?;
+        let done = timeout(ADDRESS_TIMEOUT, obtained.obtain(&wanted, &network)).await;
+        if !matches!(done, Ok(Ok(()))) {
+            obtained.release().await;
+        }
+        done.context("no address is free: see `weft status ipam`")??;
+        held = obtained.all;
+    }
+    let own: Vec<_> = held.iter().map(|cidr| cidr.addr()).collect();
+    if let Err(error) = hosts::rewrite(docker, id.as_str(), &own, &[]).await {
+        warn!(%error, "a container's own name leads to Docker's address");
+    }
+    Ok(held)
+}

@@ -1,0 +1,66 @@
+//! Starts a router again after a crash, where Docker's restart policy did that for Weave Net.
+//!
+//! A process beside the router waits for its end. A router that is stopped removes its PID file, and one that is
+//! replaced leaves it to its successor, which has such a process of its own. So a PID file that names a dead process
+//! means a crash. Removing it, as `weft stop` does, ends the attempts.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+use std::{env, fs, io, thread};
+
+use weft_cli::commands::launch::Password;
+use weft_cli::weave_name::REVIVED;
+use weft_linux::process::is_alive;
+
+use crate::program::same_again;
+
+/// The variable that makes `weft launch` such a process, with the router's process id.
+const WATCHED: &str = "WEFT_WATCHED";
+const POLL: Duration = Duration::from_millis(200);
+/// The longest pause between two attempts.
+const MAX_PAUSE: Duration = Duration::from_secs(30);
+
+/// Starts the process that waits for this router.
+pub(crate) fn arrange(router: u32, password: Option<&Password>) -> io::Result<()> {
+    let mut command = same_again(password);
+    command.env(WATCHED, router.to_string()).process_group(0);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    command.spawn().map(drop)
+}
+
+/// The router that this process was started to wait for, if it was.
+pub(crate) fn watched() -> Option<u32> {
+    env::var(WATCHED).ok()?.parse().ok()
+}
+
+/// Waits for the end of the router, and launches another if it has crashed. That one logs why it cannot start.
+pub(crate) fn run(router: u32, socket: &Path, password: Option<&Password>) {
+    while is_alive(router) {
+        thread::sleep(POLL);
+    }
+    let has_crashed = || {
+        let noted = fs::read_to_string(socket.with_file_name("weft.pid")).unwrap_or_default();
+        noted.trim().parse().is_ok_and(|pid| !is_alive(pid))
+    };
+    let mut pause = POLL;
+    loop {
+        thread::sleep(pause);
+        if !has_crashed() {
+            return;
+        }
+        let mut launch = same_again(password);
+        launch
+            .env_remove(WATCHED)
+            .env("WEFT_FOREGROUND", "false")
+            .env(REVIVED, "true");
+        if launch.status().is_ok_and(|status| status.success()) {
+            return;
+        }
+        pause = (pause * 2).min(MAX_PAUSE);
+    }
+}
