@@ -33,6 +33,7 @@ mod claims;
 mod failed_starts;
 mod naming;
 mod reattach;
+mod restarts;
 
 pub use failed_starts::start_given_up;
 use naming::Naming;
@@ -76,6 +77,8 @@ enum Leftover<'a> {
 struct RecentEvents {
     /// Containers that ended a moment ago, and when we heard it.
     ended: BTreeMap<ContainerId, Instant>,
+    /// Containers that started or ended and are yet to be followed, and when we heard it.
+    stirred: BTreeMap<ContainerId, Instant>,
     /// The signals that containers were sent since they started.
     signals: BTreeSet<(ContainerId, i32)>,
     /// Renamed containers and their former names.
@@ -116,6 +119,7 @@ impl Watch {
             if let Ok(mut news) = news.lock() {
                 if let Event::Began(id) | Event::Ended(id) = &event {
                     news.signals.retain(|(signalled, _)| signalled != id);
+                    news.stirred.insert(id.clone(), Instant::now());
                 }
                 match event {
                     Event::Signalled(id, signal) => drop(news.signals.insert((id, signal))),
@@ -139,10 +143,17 @@ impl Watch {
         info!("Docker's containers are watched");
         let mut last_logged = String::new();
         let mut woken = false;
+        // Any of them may have started again while nobody was listening.
+        let running = docker.running().await.unwrap_or_default().into_iter();
+        let mut stirred: BTreeMap<_, _> = running.map(|id| (id, Instant::now())).collect();
         loop {
+            if let Ok(mut news) = self.news.lock() {
+                stirred.append(&mut news.stirred);
+            }
+            stirred = restarts::follow_all(&self.router, docker, stirred).await;
             let until = match self.reconcile(docker).await {
                 Ok(()) if !self.just_ended().is_empty() => MIN_INTERVAL,
-                Ok(()) if woken => RECHECK_DELAY,
+                Ok(()) if woken || !stirred.is_empty() => RECHECK_DELAY,
                 Ok(()) if self.suspects.is_empty() => IDLE,
                 Ok(()) => SETTLE_DELAY,
                 // A daemon that is away ends its events; nothing else here lasts.

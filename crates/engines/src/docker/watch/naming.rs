@@ -13,15 +13,15 @@ use weft_api::{CallError, Client, ContainerId, Report};
 
 use super::claims;
 use crate::DockerNames;
-use crate::attach::names::of_container;
+use crate::attach::names::{of_container, primary};
 use crate::calls::{add_name, own_names, remove_names};
 use crate::docker::driver::host_end;
-use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer};
+use crate::docker_client::{
+    Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer, names_holder,
+};
 
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
-/// How much of an endpoint's id is in the id of its names' holder.
-const SHORT: usize = 12;
 
 /// A name as the router keeps it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,8 +113,10 @@ impl Naming {
             if attached.contains(&container.id) {
                 let held = || registered.iter().filter(|r| r.holder == container.id);
                 let before = self.before.get(&container.id).cloned();
-                // When we first see it, what it has of Docker's names is what it was called.
-                let has = |name: &&String| held().any(|record| record.name == **name);
+                // When we first see it, it lacks those of Docker's names on purpose, unless it was renamed.
+                let is_renamed = self.former.contains_key(&container.id);
+                let has =
+                    |name: &&String| !is_renamed || held().any(|record| record.name == **name);
                 let mut before =
                     before.unwrap_or_else(|| names.iter().filter(has).cloned().collect());
                 for name in self.former.get(&container.id).into_iter().flatten() {
@@ -129,7 +131,12 @@ impl Naming {
                 now.insert(container.id.clone(), names);
             }
         }
-        self.correct(router, &wanted, &registered).await?;
+        let first = self
+            .called
+            .values()
+            .filter_map(|called| primary(called, &dns.domain));
+        self.correct(router, &wanted, &registered, &first.collect())
+            .await?;
         self.before = now;
         // One that has stopped gets its names back, and then this counts.
         self.former.retain(|id, _| {
@@ -220,13 +227,16 @@ impl Naming {
         router: &Client,
         wanted: &BTreeSet<Record>,
         registered: &BTreeSet<Record>,
+        primary: &BTreeSet<String>,
     ) -> anyhow::Result<()> {
         for gone in registered.difference(wanted) {
             remove_names(router, &gone.holder, Some(&gone.name), Some(gone.addr)).await?;
         }
         self.refused
             .retain(|name| wanted.iter().any(|record| record.name == *name));
-        for new in wanted.difference(registered) {
+        let mut missing = Vec::from_iter(wanted.difference(registered));
+        missing.sort_by_key(|record| !primary.contains(&record.name));
+        for new in missing {
             match add_name(router, &new.holder, &new.name, new.addr).await {
                 // What Docker allows is not always a name.
                 Err(CallError::Refused { refusal, .. }) => {
@@ -255,11 +265,7 @@ fn ours<'a>(
         .endpoints
         .iter()
         .filter(move |e| is_ours(&e.id))
-        .filter_map(|endpoint| {
-            let short = endpoint.id.get(..SHORT).unwrap_or(&endpoint.id);
-            let holder = ContainerId::new(format!("{ENDPOINT_PREFIX}{short}")).ok()?;
-            Some((holder, endpoint))
-        })
+        .filter_map(|endpoint| Some((names_holder(&endpoint.id)?, endpoint)))
 }
 
 /// The names of an attached container whose Docker names changed from `before` to `now`. One with none of its Docker
