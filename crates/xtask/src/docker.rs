@@ -78,6 +78,7 @@ const DOCKER_NEEDS: &[(&str, &str)] = &[
     ("docker", "docker.io"),
     ("docker-compose", "docker-compose"),
     ("curl", "curl"),
+    ("python3", "python3"),
     ("ping", "iputils-ping"),
     ("containerd", "containerd"),
     ("runc", "runc"),

@@ -224,10 +224,11 @@ fn lint() -> Result<(), String> {
 /// Shell and Python scripts.
 fn lint_scripts() -> Result<(), String> {
     install_packages(&[("shellcheck", "shellcheck"), ("pyflakes3", "pyflakes3")])?;
-    let shell = "shellcheck --severity=warning .ci/run dist/debian/p* tests/*/*.sh";
+    let shell =
+        "shellcheck --severity=warning .ci/run dist/debian/p* tests/*/*.sh tests/docker/*/*.sh";
     Step::new("shell scripts", "sh").args(["-c", shell]).run()?;
     Step::new("Python scripts", "pyflakes3")
-        .args(["tests/bench"])
+        .args(["tests/bench", "tests/docker"])
         .run()
 }
 
