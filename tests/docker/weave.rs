@@ -30,11 +30,18 @@ struct Step<'a> {
 
 #[test]
 fn scripts_for_weave_net_run_unchanged() {
-    let bed = Bed::up(3);
+    let bed = Bed::up_with(
+        3,
+        &[
+            "-H=unix:///var/run/docker.sock",
+            "-H=tcp://127.0.0.1:2375",
+            "--tls=false",
+        ],
+    );
     bed.on_all(|bed, host| {
         bed.sh(
             host,
-            "weft setup weave --bin-dir /run/bin; weft setup docker",
+            "WEAVE_CNI_PLUGIN_DIR=/run/cni weft setup weave --bin-dir /run/bin",
         );
     });
     // To look into one: all others but the first, which launches, are left out.
