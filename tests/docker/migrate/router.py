@@ -128,7 +128,8 @@ class Driver(Handler):
             owned.pop(asked["Address"], None)
         if call == "CreateEndpoint":
             sh(f"ip link add {ends[0]} mtu {MTU} master weave up type veth peer name {ends[1]} mtu {MTU}")
-            return {"Interface": {"MacAddress": json.loads(sh(f"ip -j link show {ends[1]}"))[0]["address"]}}
+            mac = json.loads(sh(f"ip -j link show {ends[1]}"))[0]["address"]
+            return {} if asked["Interface"].get("MacAddress") else {"Interface": {"MacAddress": mac}}
         if call == "DeleteEndpoint":
             sh(f"ip link del {ends[0]} || true")
         return {
