@@ -1,5 +1,6 @@
 //! What Weave Net has on this host: its router, and the containers that use it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -78,6 +79,12 @@ impl Found {
             docker,
         })
     }
+}
+
+/// The ids of all containers of this Docker.
+pub(super) async fn container_ids(docker: &Docker) -> anyhow::Result<BTreeSet<String>> {
+    let containers = docker.containers().await?.into_iter();
+    Ok(containers.map(|it| it.id.to_string()).collect())
 }
 
 /// The containers of this Docker that use the network, by name.

@@ -23,7 +23,7 @@ const OURS: &str = "weft";
 /// The shortest time between two passes. Hosts that have not moved miss the names of one that moves for this long.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// How many times as long as a pass took the pause after it is at least, which spares the routers of a large cluster.
-const REST: u32 = 5;
+const REST: u32 = 2;
 /// The migration counts as given up after this long without one of the two routers.
 const OVER: Duration = Duration::from_secs(120);
 /// How many names are added at a time, so that they share the router's writes to its disk.

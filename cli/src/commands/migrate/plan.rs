@@ -10,7 +10,7 @@ use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
 use weft_linux::Netlink;
 
 use super::boot::{self, Boot};
-use super::found::{Found, Member, State, members};
+use super::found::{Found, Member, State, container_ids, members};
 use super::record::Record;
 use super::settings::{Fate, Settings};
 use super::{BRIDGE, addresses, back, names, take_over};
@@ -100,8 +100,9 @@ impl Plan {
             };
             self.add("container", &member.name, outcome);
         }
-        let dockers = found.docker.containers().await?.into_iter();
-        let dockers: BTreeSet<String> = dockers.map(|it| it.id.to_string()).collect();
+        let outcome = "gets no address in the few seconds of the move: start it again then";
+        self.add("container", "(a new one)", outcome);
+        let dockers = container_ids(&found.docker).await?;
         let owned = found.weave.owned(&found.report).await?;
         for owned in owned
             .iter()

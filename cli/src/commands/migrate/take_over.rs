@@ -17,7 +17,7 @@ use weft_linux::bridge::remove_address;
 use weft_linux::{Netlink, NetlinkError, ports};
 
 use super::boot::Boot;
-use super::found::{Found, members};
+use super::found::{Found, container_ids, members};
 use super::record::Record;
 use super::settings::Settings;
 use super::{BRIDGE, OLD_BRIDGE, addresses, first_host, names, router};
@@ -58,6 +58,8 @@ pub(super) async fn run(
     role: &Role,
 ) -> anyhow::Result<Moved> {
     let (links, docker, mut moved) = (Netlink::new()?, &found.docker, Moved::default());
+    // Weave Net may still have the addresses of one that is removed from here on.
+    let mut dockers = container_ids(docker).await?;
     let record = prepare(found, &links).await?;
     if let Err(error) = set_up_docker(client).await {
         moved.notes.push(format!(
@@ -70,12 +72,7 @@ pub(super) async fn run(
     // As late as possible, since containers come and go.
     let report = found.weave.report().await?;
     let mut foreign = found.weave.owned(&report).await?;
-    let dockers = docker
-        .containers()
-        .await?
-        .into_iter()
-        .map(|it| it.id.to_string())
-        .collect();
+    dockers.extend(container_ids(docker).await?);
     foreign.retain(|owned| addresses::is_foreign(owned, &dockers));
 
     // From here on frames to other hosts wait.
