@@ -58,6 +58,13 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
     Ok(())
 }
 
+/// Whether there are links to weft that `--undo` would remove.
+pub(crate) fn is_set_up(args: &SetupWeaveArgs) -> bool {
+    let folder = programs::plugin_folder();
+    let mut links = programs::plugins(&folder).chain([args.bin_dir.join(NAME)]);
+    links.any(|link| programs::is_ours(&link))
+}
+
 /// Installs Weave Net's CNI plugins, as `weave setup` does.
 pub(super) async fn install_plugins(folder: &Path, undo: bool) -> anyhow::Result<()> {
     let mut plugins = programs::plugins(folder);
