@@ -205,9 +205,13 @@ fn cni_configurations_that_name_weave_nets_plugins_work() {
     );
     assert_eq!(call("weave-net", "DEL", &config), Value::Null);
     assert!(!is_held());
-    let refused = call("weave-net", "ADD", &json!({ "name": "weave", "mtu": 9000 }));
+    let refused = call(
+        "weave-net",
+        "ADD",
+        &json!({ "name": "weave", "bridge": "br0" }),
+    );
     assert!(
-        refused["msg"].as_str().unwrap().contains("mtu"),
+        refused["msg"].as_str().unwrap().contains("br0"),
         "{refused}"
     );
 

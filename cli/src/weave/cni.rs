@@ -95,8 +95,7 @@ fn answer(
         (IPAM, "DEL") => block_on(client.free_all(&container()?))?.map(|_| None)?,
         (IPAM, _) => bail!("{IPAM} has no command {command}"),
         (_, "ADD") => {
-            let mtu = block_on(client.network())??.mtu;
-            check(config, mtu)?;
+            check(config)?;
             delegate(&translated(config, version))?
         }
         (_, "DEL") => {
@@ -124,7 +123,7 @@ async fn allocate(client: &Client, holder: &ContainerId, ipam: &Value) -> anyhow
 }
 
 /// Refuses what Weave Net refused, and what weft cannot do for one network alone.
-fn check(config: &Value, mtu: u16) -> anyhow::Result<()> {
+fn check(config: &Value) -> anyhow::Result<()> {
     for key in ["isGateway", "ipMasq"] {
         ensure!(
             config[key] != true,
@@ -136,12 +135,6 @@ fn check(config: &Value, mtu: u16) -> anyhow::Result<()> {
         bridge == NAME,
         "containers go on the router's bridge, not on {bridge}: leave `bridge` out"
     );
-    ensure!(
-        config["mtu"]
-            .as_u64()
-            .is_none_or(|given| given == 0 || given == u64::from(mtu)),
-        "all containers have the router's MTU, {mtu}: leave `mtu` out, or launch the routers with WEAVE_MTU"
-    );
     Ok(())
 }
 
@@ -152,8 +145,16 @@ fn translated(config: &Value, version: &str) -> Value {
     } else {
         version
     };
-    let mut ours = json!({ "cniVersion": version, "type": weft_engines::cni::NAME, "ipam": {} });
-    for key in ["name", "prevResult", "args", "cni.dev/valid-attachments"] {
+    let mut ours = json!({ "cniVersion": version, "type": weft_engines::cni::NAME, "hairpinMode": true, "ipam": {} });
+    for key in [
+        "name",
+        "mtu",
+        "hairpinMode",
+        "dns",
+        "prevResult",
+        "args",
+        "cni.dev/valid-attachments",
+    ] {
         if let Some(value) = config.get(key) {
             ours[key] = value.clone();
         }
@@ -241,7 +242,7 @@ mod tests {
             )
         };
         let expected = json!({
-            "cniVersion": "0.3.0", "name": "weave", "type": "weft-cni",
+            "cniVersion": "0.3.0", "name": "weave", "type": "weft-cni", "hairpinMode": true,
             "isDefaultGateway": true, "ipMasq": true, "ipam": { "routes": [] },
         });
         assert_eq!(of(json!({ "type": IPAM })), expected);
@@ -262,18 +263,10 @@ mod tests {
 
     #[test]
     fn keys_that_cannot_be_obeyed_are_refused_by_name() {
-        for (key, value) in [
-            ("ipMasq", json!(true)),
-            ("bridge", json!("br0")),
-            ("mtu", json!(9000)),
-        ] {
-            let error = check(&json!({ key: value }), 1376).unwrap_err().to_string();
+        for (key, value) in [("ipMasq", json!(true)), ("bridge", json!("br0"))] {
+            let error = check(&json!({ key: value })).unwrap_err().to_string();
             assert!(error.contains(key), "{error}");
         }
-        check(
-            &json!({ "ipMasq": false, "bridge": "weave", "mtu": 1376 }),
-            1376,
-        )
-        .unwrap();
+        check(&json!({ "ipMasq": false, "bridge": "weave" })).unwrap();
     }
 }
