@@ -306,7 +306,20 @@ pub(super) fn bridge_type(caller: &mut Caller) -> Done {
 async fn asks_weft(client: &Client, container: &str) -> Option<bool> {
     let resolver = client.network().await.ok()?.dns?;
     let docker = Docker::open().await.ok()?;
-    weft_engines::docker::resolver::is_asked_by(&docker, container, resolver).await
+    let settings = client.settings().await.ok()?.settings;
+    let also = settings
+        .iter()
+        .filter(|setting| setting.name == "dns-also-listen");
+    let also = also.flat_map(|setting| setting.value.split(','));
+    for address in also
+        .filter_map(|at| at.trim_end_matches(":53").parse().ok())
+        .chain([resolver])
+    {
+        if weft_engines::docker::resolver::is_asked_by(&docker, container, address).await? {
+            return Some(true);
+        }
+    }
+    Some(false)
 }
 
 /// Describes the holder of an address; none if it is unknown.
