@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use weft_api::types::{AddName, RemoveNames};
-use weft_api::{CallError, Client, ContainerId};
+use weft_api::{Client, ContainerId};
 
 use super::SECOND_BRIDGE;
 use super::weave_net::{Report, WeaveNet};
@@ -22,11 +22,12 @@ const THEIRS: &str = "weave-net";
 const OURS: &str = "weft";
 /// The shortest time between two passes. Hosts that have not moved miss the names of one that moves for this long.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// How many times as long as a pass took the pause after it is at least, which spares the routers of a large cluster.
-const REST: u32 = 2;
+const MAX_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause is at least this many times as long as the router took to report, which spares those of a large cluster.
+const REST: u32 = 4;
 /// The migration counts as given up after this long without one of the two routers.
 const OVER: Duration = Duration::from_secs(120);
-/// How many names are added at a time, so that they share the router's writes to its disk.
+/// How many names are added or removed at a time, so that they share the router's writes to its disk.
 const AT_ONCE: usize = 32;
 
 /// A fully qualified name with its trailing dot, and its address.
@@ -73,8 +74,10 @@ pub(super) async fn sync(router: &Client, weave: &WeaveNet) {
     let mut last = Instant::now();
     while last.elapsed() < OVER {
         let begin = Instant::now();
+        let here = router.status().await;
+        let pause = INTERVAL.max(begin.elapsed() * REST).min(MAX_INTERVAL);
         // A router that restarts is back in a moment.
-        if let Ok(here) = router.status().await {
+        if let Ok(here) = here {
             if here.network.bridge != SECOND_BRIDGE {
                 return;
             }
@@ -82,7 +85,7 @@ pub(super) async fn sync(router: &Client, weave: &WeaveNet) {
                 last = Instant::now();
             }
         }
-        sleep(INTERVAL.max((begin.elapsed() * REST).min(INTERVAL * 25))).await;
+        sleep(pause).await;
     }
 }
 
@@ -120,31 +123,6 @@ async fn exchange(
     let (published, theirs): (BTreeSet<Record>, BTreeSet<Record>) =
         (of(true).collect(), of(false).collect());
 
-    let holder = ContainerId::new(THEIRS)?;
-    for (name, addr) in taken.difference(&theirs) {
-        let gone = RemoveNames {
-            name: Some(name.clone()),
-            container: Some(holder.clone()),
-            addr: Some(*addr),
-            ..RemoveNames::default()
-        };
-        router.remove_names(&gone).await?;
-    }
-    for (name, addr) in theirs
-        .difference(&taken)
-        .filter(|record| !own.contains(record))
-    {
-        let new = AddName {
-            name: name.clone(),
-            container: holder.clone(),
-            addr: *addr,
-        };
-        match router.add_name(&new).await {
-            // One name that weft does not take must not hold up the others.
-            Ok(()) | Err(CallError::Refused { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
     for (name, addr) in published.difference(&own) {
         weave.name("DELETE", OURS, (name, *addr)).await?;
     }
@@ -153,5 +131,29 @@ async fn exchange(
     for (name, addr) in own.difference(&published).filter(is_new) {
         weave.name("PUT", OURS, (name, *addr)).await?;
     }
+
+    let holder = ContainerId::new(THEIRS)?;
+    let gone = Vec::from_iter(taken.difference(&theirs).cloned());
+    for gone in gone.chunks(AT_ONCE) {
+        let removing = gone.iter().cloned().map(|(name, addr)| {
+            let filter = RemoveNames {
+                name: Some(name),
+                container: Some(holder.clone()),
+                addr: Some(addr),
+                ..RemoveNames::default()
+            };
+            let router = router.clone();
+            async move { router.remove_names(&filter).await }
+        });
+        JoinSet::from_iter(removing).join_all().await;
+    }
+    let new = theirs.difference(&taken).filter(|new| !own.contains(new));
+    let new = new.cloned().map(|(name, addr)| AddName {
+        name,
+        container: holder.clone(),
+        addr,
+    });
+    // What has failed is tried again in the next pass.
+    bring(router, &Vec::from_iter(new)).await;
     Ok(())
 }
