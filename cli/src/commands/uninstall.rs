@@ -20,7 +20,6 @@ use super::env::{DOCKER_SOCKET, docker_socket};
 use super::reset::{self, ResetArgs};
 use super::setup::{self, SetupCommand, record};
 use crate::caller::{Caller, Done};
-use crate::weave_name;
 
 /// Where Docker keeps its networks.
 const DOCKER_NETWORKS: &str = "/var/lib/docker/network";
@@ -171,7 +170,7 @@ fn is_there(what: &SetupCommand, has_docker: bool) -> bool {
     match what {
         SetupCommand::Docker(args) => args.config.exists(),
         SetupCommand::DockerPlugin(_) => has_docker,
-        SetupCommand::Weave(args) => setup::is_ours(&args.bin_dir.join(weave_name::NAME)),
+        SetupCommand::Weave(args) => setup::weave::is_set_up(args),
         SetupCommand::Cni(_)
         | SetupCommand::Kubernetes(_)
         | SetupCommand::Nomad(_)

@@ -177,6 +177,7 @@ pub(crate) async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Res
             None => "this peer had no addresses that others could take".to_owned(),
         },
         Err(CallError::NotRunning { .. }) => {
+            super::stop::forget_crash(client);
             return ensure_nothing_to_hand_over(args).map(|()| Vec::new());
         }
         Err(error @ CallError::Refused { .. }) if args.force => {
