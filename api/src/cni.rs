@@ -11,7 +11,7 @@ use crate::ContainerId;
 use crate::service::Protocol;
 
 /// What the id of an attachment begins with: `cni:NETWORK:CONTAINER:INTERFACE`.
-pub const PREFIX: &str = "cni:";
+pub const PREFIX: &str = ContainerId::CNI_PREFIX;
 /// The label with the [`PortMapping`]s that the host publishes, separated by commas.
 pub const PORT_MAPPINGS_LABEL: &str = "weft.port-mappings";
 /// The label with the keys of the network's configuration that were not obeyed.

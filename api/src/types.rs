@@ -66,12 +66,14 @@ impl ContainerId {
         &self.0
     }
 
+    pub(crate) const CNI_PREFIX: &str = "cni:";
+
     /// The display form: a container engine's id is shortened to its first 12 digits.
     pub fn short(&self) -> &str {
         // `cni:NETWORK:CONTAINER:INTERFACE`
         let by_cni = self
             .0
-            .strip_prefix(crate::cni::PREFIX)
+            .strip_prefix(Self::CNI_PREFIX)
             .and_then(|id| id.split(':').nth(1));
         let id = by_cni.unwrap_or(&self.0);
         id.get(..12).filter(|_| is_engine_id(id)).unwrap_or(id)

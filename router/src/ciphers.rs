@@ -25,7 +25,9 @@ pub fn by_speed(aes_in_hardware: bool, now: impl Fn() -> Instant) -> Vec<Suite> 
 /// open what it seals there.
 fn tag(suite: Suite) -> Option<u64> {
     let mut datagram = vec![0; MESSAGE + OVERHEAD];
-    SendSession::new(suite, &[0; 32], ReceiverIndex(0)).seal(&mut datagram).ok()?;
+    SendSession::new(suite, &[0; 32], ReceiverIndex(0))
+        .seal(&mut datagram)
+        .ok()?;
     datagram.last_chunk().copied().map(u64::from_be_bytes)
 }
 

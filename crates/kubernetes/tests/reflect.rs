@@ -139,7 +139,8 @@ async fn what_is_refused_is_a_fault_until_it_is_not_and_nothing_is_missed() {
     );
     pod(bed.folder.path(), "shop.b", "n1");
     bed.write("fault", "");
-    assert_eq!(bed.news().await, "set b");
+    // The watch was cut, so all is listed.
+    assert_eq!(bed.news().await, "all a b");
 
     // A new token is used from the next question on.
     bed.write("token", "second");

@@ -43,6 +43,8 @@ fn nothing_is_kept_for_the_next_run_before_all_kinds_were_told() {
     view.apply(Update::<Namespace>::All(Vec::new()), now);
     assert!(!view.is_whole());
     view.apply(Update::<NetworkPolicy>::All(Vec::new()), now);
+    assert!(!view.is_whole());
+    view.apply(Update::<ClusterNetworkPolicy>::All(Vec::new()), now);
     assert!(view.is_whole());
 }
 
@@ -75,6 +77,7 @@ fn policies_of_the_last_run_do_only_while_the_server_is_away() {
     let fault = || ApiError::Broken(String::new());
     let lose = |view: &mut View| {
         view.apply(Update::<NetworkPolicy>::Fault(fault()), now);
+        view.apply(Update::<ClusterNetworkPolicy>::Fault(fault()), now);
         view.apply(Update::<Namespace>::Fault(fault()), now);
     };
     lose(&mut view);
@@ -90,6 +93,8 @@ fn policies_of_the_last_run_do_only_while_the_server_is_away() {
     view.apply(Update::<NetworkPolicy>::All(Vec::new()), now);
     assert!(!view.has_policies());
     view.apply(Update::<Namespace>::All(Vec::new()), now);
+    assert!(!view.has_policies());
+    view.apply(Update::<ClusterNetworkPolicy>::All(Vec::new()), now);
     assert!(view.has_policies());
 }
 

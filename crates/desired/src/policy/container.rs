@@ -1,18 +1,11 @@
 //! Containers as policies see them, and the peers and ports that a policy's rules name among them.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use weft_api::policy::PORTS_LABEL;
 
 use crate::policy::manifest::{Action, Peer, Policy, Protocol};
-use crate::policy::selector::{Labels, Selector, namespace};
-
-/// The label that every namespace has, with its name.
-pub(crate) const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
-
-/// Namespace labels, by namespace name. A namespace that is missing here has only its name label.
-pub type Namespaces = BTreeMap<String, Labels>;
+use crate::policy::selector::{Labels, Namespaces, Selector, namespace};
 
 /// One interface of a container, as policies see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,10 +71,7 @@ impl PeerSelector {
         let name = namespace(labels);
         let is_in_scope = match &self.scope {
             Scope::Named(own) => name == own,
-            Scope::Selected(selector) => selector.matches_by(|key| match key {
-                NAMESPACE_NAME => Some(name),
-                _ => namespaces.get(name)?.get(key).map(String::as_str),
-            }),
+            Scope::Selected(selector) => selector.matches_namespace(name, namespaces),
         };
         is_in_scope
             && self.pods.as_ref().is_none_or(|pods| {

@@ -11,10 +11,9 @@ use serde_json::{Value, json};
 use weft_api::Cidr;
 
 use self::cluster::ClusterSpec;
-use crate::policy::container::{Namespaces, PeerSelector};
 use crate::policy::field::{Field, ManifestError, Origin};
 use crate::policy::id::PolicyId;
-use crate::policy::selector::{Labels, Selector, namespace};
+use crate::policy::selector::{Labels, Namespaces, Selector, namespace};
 
 /// Who may talk to the containers that are selected, and whom they may talk to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -259,7 +258,15 @@ impl Policy {
                 self.id.namespace() == namespace(labels) && spec.pod_selector.matches(labels)
             }
             Body::Cluster(spec) => {
-                PeerSelector::new(self, &spec.subject, Action::Deny).selects(labels, namespaces)
+                let Peer {
+                    namespace_selector,
+                    pod_selector,
+                    ..
+                } = &spec.subject;
+                namespace_selector
+                    .iter()
+                    .all(|it| it.matches_namespace(namespace(labels), namespaces))
+                    && pod_selector.iter().all(|it| it.matches(labels))
             }
         }
     }

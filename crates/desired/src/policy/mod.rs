@@ -26,11 +26,11 @@ mod table;
 mod verdicts;
 
 pub use admission::{Rejected, admit};
-pub use container::{Container, Namespaces};
+pub use container::Container;
 pub use field::{ManifestError, Step};
 pub use id::{NameError, PolicyId};
 pub use manifest::{Direction, KIND, Policy, Protocol};
-pub use selector::{Labels, namespace};
+pub use selector::{Labels, Namespaces, namespace};
 pub use shared::{NegatedKeys, label_keys};
 pub use table::{Builder, Host, Interface, PolicyRules, TABLE};
 pub use verdicts::{Denied, Packet, Verdict, Verdicts, compile};

@@ -10,6 +10,12 @@ use crate::policy::field::{Field, Origin, Read};
 /// Labels of a container or of a namespace.
 pub type Labels = BTreeMap<String, String>;
 
+/// The label that every namespace has, with its name.
+pub(crate) const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
+
+/// Namespace labels, by namespace name. A namespace that is missing here has only its name label.
+pub type Namespaces = BTreeMap<String, Labels>;
+
 /// The namespace of policies and containers that name none.
 pub(crate) const DEFAULT_NAMESPACE: &str = "default";
 
@@ -64,6 +70,14 @@ impl Selector {
     /// Whether these labels meet every requirement.
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
         self.matches_by(|key| labels.get(key).map(String::as_str))
+    }
+
+    /// Whether the labels of the namespace of this name meet every requirement.
+    pub(crate) fn matches_namespace(&self, name: &str, namespaces: &Namespaces) -> bool {
+        self.matches_by(|key| match key {
+            NAMESPACE_NAME => Some(name),
+            _ => namespaces.get(name)?.get(key).map(String::as_str),
+        })
     }
 
     /// Whether the labels that `value_of` looks up meet every requirement.

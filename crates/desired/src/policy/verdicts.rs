@@ -2,12 +2,12 @@
 
 use std::net::IpAddr;
 
-use crate::policy::container::{Container, Namespaces, PeerSelector, named_port};
+use crate::policy::container::{Container, PeerSelector, named_port};
 use crate::policy::id::PolicyId;
 use crate::policy::manifest::{
     Action, Direction, IpBlock, Number, Peer, Policy, PolicyRule, Port, Protocol, Tier,
 };
-use crate::policy::selector::Labels;
+use crate::policy::selector::{Labels, Namespaces};
 
 /// Policies, and the containers that they are about.
 #[derive(Debug, Clone)]

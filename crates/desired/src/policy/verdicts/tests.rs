@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::policy::container::NAMESPACE_NAME;
+use crate::policy::selector::NAMESPACE_NAME;
 
 /// A container on this host: its address and its labels.
 fn container(addr: &str, labels: &str) -> Container {
