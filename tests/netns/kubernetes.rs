@@ -402,6 +402,7 @@ fn a_node_has_its_network_last_and_only_while_weft_is_part_of_the_cluster() {
     installer.start();
     installer.says("are in place");
     fs::write(bed.path().join("fault"), "403").unwrap();
+    bed.lab.ok("host1", &["weft", "stop"]);
     assert!(!installer.ends());
     assert!(program.exists(), "pods cannot end without it");
     assert!(installer.log().contains("was removed from the cluster"));

@@ -243,12 +243,19 @@ fn lint() -> Result<(), String> {
 
 /// Shell and Python scripts.
 fn lint_scripts() -> Result<(), String> {
-    install_packages(&[("shellcheck", "shellcheck"), ("pyflakes3", "pyflakes3")])?;
+    install_packages(&[
+        ("shellcheck", "shellcheck"),
+        ("pyflakes3", "pyflakes3"),
+        ("/usr/bin/mypy", "mypy"),
+    ])?;
     let shell =
         "shellcheck --severity=warning .ci/run dist/debian/p* tests/*/*.sh tests/docker/*/*.sh";
     Step::new("shell scripts", "sh").args(["-c", shell]).run()?;
     Step::new("Python scripts", "pyflakes3")
         .args(["tests/bench", "tests/docker"])
+        .run()?;
+    Step::new("their types", "/usr/bin/mypy")
+        .args(["--strict", "--cache-dir=target/mypy", "tests/docker"])
         .run()
 }
 

@@ -16,6 +16,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from urllib.parse import parse_qs, urlparse
 
 RANGE, PATH_MTU, PORT = "10.32.0.0/24", 1414, 6783
@@ -25,26 +26,30 @@ US = int(socket.gethostname()[-1])
 IS_FAST = "--no-fastdp" not in sys.argv
 MTU = 1376 if IS_FAST else 65535
 
+Name = dict[str, str]
+
 lock = threading.RLock()
+owned: dict[str, str]
+names: list[Name]
 owned, names = json.load(open(DB)) if os.path.exists(DB) else ({}, [])
 # Only the names of containers are found again after a start.
 names = [name for name in names if len(name["ContainerID"]) == 64]
-connected = {}
+connected: dict[int, list[Name]] = {}
 
 
-def peer(n):
+def peer(n: int) -> str:
     return f"96:3f:7c:12:00:0{n}"
 
 
-def spawn(job, *arguments):
+def spawn(job: Callable[..., None], *arguments: object) -> None:
     threading.Thread(target=job, args=arguments, daemon=True).start()
 
 
-def sh(line):
+def sh(line: str) -> str:
     return subprocess.run(line, shell=True, check=True, capture_output=True, text=True).stdout
 
 
-def allocate(holder=None):
+def allocate(holder: str = "") -> str:
     first, size = PARTS[US]
     used = set(owned.values()) | {"10.32.0.0/24", "10.32.0.255/24"}
     free = (f"{ipaddress.ip_address(first) + n}/24" for n in range(size))
@@ -52,11 +57,11 @@ def allocate(holder=None):
     return owned.setdefault(holder or address.split("/")[0], address)
 
 
-def record(holder, address, fqdn):
+def record(holder: str, address: str, fqdn: str) -> Name:
     return {"Hostname": fqdn.rstrip(".") + ".", "Origin": peer(US), "ContainerID": holder, "Address": address}
 
 
-def report():
+def report() -> object:
     path = {"name": "fastdp" if IS_FAST else "sleeve"}
     return {
         "Version": "2.8.1",
@@ -83,7 +88,10 @@ def report():
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    def serve(self):
+    def answer(self, body: bytes) -> object:
+        raise NotImplementedError
+
+    def serve(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         with lock:
             answer = self.answer(body)
@@ -96,16 +104,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     do_GET = do_PUT = do_POST = do_DELETE = serve
 
-    def log_message(self, *_):
+    def log_message(self, *_: object) -> None:
         pass
 
 
 class Api(Handler):
-    def answer(self, _):
+    def answer(self, body: bytes) -> object:
         url = urlparse(self.path)
         what, *rest = url.path.split("/")[1:]
         if what == "name":
-            name = record(*rest, parse_qs(url.query)["fqdn"][0])
+            name = record(rest[0], rest[1], parse_qs(url.query)["fqdn"][0])
             names[:] = [other for other in names if other != name] + [name] * (self.command == "PUT")
             return ""
         if what == "ip" and rest:
@@ -116,7 +124,7 @@ class Api(Handler):
 
 
 class Driver(Handler):
-    def answer(self, body):
+    def answer(self, body: bytes) -> object:
         asked = json.loads(body or "null") or {}
         ends = [prefix + asked.get("EndpointID", "")[:9] for prefix in ("vethwl", "vethwg")]
         call = self.path.split(".")[1]
@@ -141,7 +149,7 @@ class Driver(Handler):
         }.get(call, {})
 
 
-def follow_docker():
+def follow_docker() -> None:
     """Names the containers of the plugin, and forgets those that have ended."""
     while True:
         before = {name["ContainerID"] for name in names}
@@ -164,7 +172,7 @@ def follow_docker():
 
 
 class Gossip(socketserver.StreamRequestHandler):
-    def handle(self):
+    def handle(self) -> None:
         try:
             self.wfile.write(b"weave")
             while True:
@@ -174,7 +182,7 @@ class Gossip(socketserver.StreamRequestHandler):
             pass
 
 
-def listen_to(n):
+def listen_to(n: int) -> None:
     while True:
         try:
             with socket.create_connection((f"10.77.0.{n}", PORT), 10) as connection:
@@ -190,19 +198,19 @@ def listen_to(n):
         time.sleep(1)
 
 
-def checksum(data):
+def checksum(data: bytes) -> bytes:
     total = sum(struct.unpack(f"!{len(data) // 2}H", data))
     return struct.pack("!H", 0xFFFF - total % 0xFFFF)
 
 
-def too_big(frame):
+def too_big(frame: bytes) -> bytes:
     icmp = struct.pack("!BBHHH", 3, 4, 0, 0, PATH_MTU) + frame[14:42]
     header = struct.pack("!BBHIBBH", 0x45, 0, 56, 0, 64, 1, 0) + frame[30:34] + frame[26:30]
     packet = header[:10] + checksum(header) + header[12:] + icmp[:2] + checksum(icmp) + icmp[4:]
     return frame[6:12] + frame[:6] + frame[12:14] + packet
 
 
-def send_frames(port, udp):
+def send_frames(port: socket.socket, udp: socket.socket) -> None:
     while True:
         frame = port.recv(65600)
         if len(frame) > 14 + PATH_MTU and frame[12:14] == b"\x08\x00" and frame[20] & 0x40:
@@ -212,14 +220,14 @@ def send_frames(port, udp):
                 udp.sendto(b"weave" + frame, (f"10.77.0.{n}", PORT))
 
 
-def receive_frames(port, udp):
+def receive_frames(port: socket.socket, udp: socket.socket) -> None:
     while True:
         datagram = udp.recv(65600)
         if datagram.startswith(b"weave"):
             port.send(datagram[5:])
 
 
-def resolve(udp):
+def resolve(udp: socket.socket) -> None:
     while True:
         query, asker = udp.recvfrom(512)
         question = query[12:query.index(0, 12) + 5]
@@ -234,13 +242,13 @@ def resolve(udp):
         udp.sendto(header + question + b"".join(records), asker)
 
 
-def bound(family, kind, address):
+def bound(family: int, kind: int, address: tuple[str, int]) -> socket.socket:
     made = socket.socket(family, kind)
     made.bind(address)
     return made
 
 
-def main():
+def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     if IS_FAST:
         # It stays when the router ends.

@@ -14,27 +14,28 @@ import struct
 import sys
 import threading
 import time
+from collections.abc import Callable
 
 BLOCK = bytes(range(256)) * 24
 INTERVAL = 0.05
 
 
-def echo():
+def echo() -> None:
     connection, _ = socket.create_server(("", 7)).accept()
     while data := connection.recv(1 << 16):
         connection.sendall(data)
 
 
 class Progress:
-    def __init__(self):
-        self.count, self.last, self.gap = 0, None, 0.0
+    def __init__(self) -> None:
+        self.count, self.last, self.gap = 0, 0.0, 0.0
 
-    def note(self):
+    def note(self) -> None:
         now = time.monotonic()
         self.count, self.last, self.gap = self.count + 1, now, max(self.gap, now - (self.last or now))
 
 
-def ask(name, address, progress):
+def ask(name: str, address: str, progress: Progress) -> None:
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
     udp = socket.socket(type=socket.SOCK_DGRAM)
     udp.settimeout(0.2)
@@ -48,7 +49,7 @@ def ask(name, address, progress):
         time.sleep(INTERVAL)
 
 
-def call(address, name, file):
+def call(address: str, name: str, file: str) -> None:
     echoes, answers = Progress(), Progress()
     threading.Thread(target=ask, args=(name, address, answers), daemon=True).start()
     while (connection := socket.socket()).connect_ex((address, 7)):
@@ -64,10 +65,11 @@ def call(address, name, file):
         time.sleep(INTERVAL)
 
 
-def no_offload(link):
+def no_offload(link: str) -> None:
     siocethtool, set_tx_checksum = 0x8946, 0x17
     value = ctypes.create_string_buffer(struct.pack("II", set_tx_checksum, 0))
     fcntl.ioctl(socket.socket(), siocethtool, struct.pack("16sP16x", link.encode(), ctypes.addressof(value)))
 
 
-{"echo": echo, "call": call, "no-offload": no_offload}[sys.argv[1]](*sys.argv[2:])
+TASKS: dict[str, Callable[..., None]] = {"echo": echo, "call": call, "no-offload": no_offload}
+TASKS[sys.argv[1]](*sys.argv[2:])
