@@ -46,9 +46,8 @@ pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
         },
         false => platform.program()?,
     };
-    let router = folder.join("weft.tar");
-    fs::copy(image::router(&program)?, &router).map_err(failed_at(&router))?;
-    image::socat(&folder.join("socat.tar"))?;
+    image::write_router(&program, &folder.join("weft.tar"))?;
+    image::write_socat(&folder.join("socat.tar"))?;
     cargo("kubernetes", test)
         .args(["--", name])
         .env("PROXY", proxy)

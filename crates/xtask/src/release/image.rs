@@ -18,8 +18,16 @@ const LEFT_OUT: &str =
     "rm -rf complete usr/share/man usr/share/locale usr/share/lintian usr/lib/*/gconv
     find usr/share/doc -type f ! -name copyright -delete";
 
-/// The router's image `weft:VERSION`, which runs as that of the `Dockerfile` does; says where it is.
+/// Puts the router's image among the parts of the release, and says where it is.
 pub(crate) fn router(program: &Program) -> Result<PathBuf, String> {
+    let name = format!("weft-{VERSION}-{}.oci.tar", program.platform.architecture);
+    write_router(program, &output(&name)?)?;
+    println!("image: target/dist/{name}");
+    output(&name)
+}
+
+/// Writes the image `weft:VERSION`, which runs as that of the `Dockerfile` does.
+pub(crate) fn write_router(program: &Program, file: &Path) -> Result<(), String> {
     let platform = program.platform;
     let root = root(platform, "iptables")?;
     copy(&program.file, &root.join("usr/local/bin/weft"), 0o755)?;
@@ -42,15 +50,11 @@ pub(crate) fn router(program: &Program) -> Result<PathBuf, String> {
     };
     let env = [said("ENV "), vec![PATH]].concat();
     let config = json!({ "Entrypoint": words("ENTRYPOINT ")?, "Cmd": words("CMD ")?, "Env": env });
-    let name = format!("weft-{VERSION}-{}.oci.tar", platform.architecture);
-    let file = output(&name)?;
-    pack(&root, platform, ("weft", VERSION), config, &file)?;
-    println!("image: target/dist/{name}");
-    Ok(file)
+    pack(&root, platform, ("weft", VERSION), config, file)
 }
 
-/// The image `socat:1` for the pods of tests.
-pub(crate) fn socat(file: &Path) -> Result<(), String> {
+/// Writes the image `socat:1` for the pods of tests.
+pub(crate) fn write_socat(file: &Path) -> Result<(), String> {
     let platform = Platform::host()?;
     let config = json!({ "Cmd": ["busybox", "sleep", "inf"], "Env": [PATH] });
     pack(
