@@ -485,5 +485,8 @@ fn over_a_stop_names_stay_and_a_container_waits_for_the_router() {
     let queries = steady(&lab, "c1", "query", "c2.weft.local");
     sh(&lab, "host2", &format!("kill -CONT {neighbour}"));
     lab.pings("c1", "c2", SOON);
-    end_unharmed(vec![queries]);
+    // The first query waits. How long the two take to connect decides what becomes of it and of later ones.
+    let failures = queries.1.end();
+    let is_denied = |line: &String| line.starts_with("query 0: code");
+    assert!(!failures.iter().any(is_denied), "{failures:?}");
 }

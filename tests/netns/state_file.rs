@@ -179,7 +179,7 @@ fn running_containers_are_known_whatever_state_the_router_starts_from() {
         lab.report("host1")
             .warnings
             .concat()
-            .contains("labels are unknown")
+            .contains("labels that are unknown")
     );
     sh("weft attach --label role=web 10.32.0.77/24 netns:c2");
     assert!(verdict().contains("allowed"), "{}", verdict());
