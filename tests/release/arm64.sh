@@ -2,24 +2,26 @@
 # arm64.sh ROOT X86-ARCHIVE ARM-ARCHIVE: a router on an emulated arm64 machine exchanges frames with one here, by each cipher.
 # ROOT has Debian's kernel and busybox for arm64.
 set -euo pipefail
-[ $$ = 1 ] || exec unshare --mount --net --pid --fork --mount-proc "$0" "$@"
+[ $$ = 1 ] || exec unshare --mount --net --pid --fork --kill-child --mount-proc "$0" "$@"
 root=$1
 export WEFT_PASSWORD=0123456789abcdef
 
 mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /var/lib
 mount -t sysfs sysfs /sys
-mkdir -p /run/guest/{bin,proc,sys,dev,run,modules}
-cd /run
+mkdir -p /run/trial/guest/{bin,proc,sys,dev,run,modules}
+cd /run/trial
 tar -xf "$2" weft
 tar -xf "$3" -C guest/bin weft
 cp "$root/bin/busybox" guest/bin/
-modules="virtio_mmio failover net_failover virtio_net tun veth llc stp bridge"
+modules="virtio virtio_ring virtio_mmio failover net_failover virtio_net tun veth llc stp bridge"
 for module in $modules; do find "$root/lib/modules" -name "$module.ko" -exec cp {} guest/modules \;; done
 cat >guest/init <<END
 #!/bin/busybox sh
-busybox --install /bin
-mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
+export PATH=/bin
+/bin/busybox mount -t proc proc /proc
+/bin/busybox --install -s /bin
+mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
 for module in $modules; do insmod /modules/\$module.ko; done
 ip link set lo up; ip link set eth0 up; ip addr add 198.19.0.2/24 dev eth0
 export WEFT_PASSWORD=$WEFT_PASSWORD
@@ -37,12 +39,15 @@ ip link set lan up
 qemu-system-aarch64 -machine virt -cpu max,pauth-impdef=on -m 512 -display none -serial file:console -no-reboot \
   -kernel "$root"/boot/vmlinuz-* -initrd initrd -append 'console=ttyAMA0 quiet panic=-1' \
   -netdev tap,id=lan,ifname=lan,script=no -device virtio-net-device,netdev=lan &
-trap 'tail console' ERR
+trap 'cat console' ERR
 
 for cipher in aegis-256x2 aegis-256 aes-256-gcm chacha20-poly1305; do
-  ./weft launch --takeover --ciphers $cipher 198.19.0.2 >/dev/null 2>&1
+  ./weft launch --ciphers $cipher 198.19.0.2
   ip addr replace 10.32.0.1/12 dev weft
-  timeout 300 sh -c 'until ping -c 1 -W 1 10.32.0.2; do sleep 1; done' >/dev/null 2>&1
+  until ping -c 1 -W 1 10.32.0.2 >/dev/null; do
+    kill -0 $!
+    [ $SECONDS -lt 300 ]
+  done
   # Every length of a last block, and frames of the full size.
   for size in $(seq 56 120) 1300 8000; do ping -q -c 1 -w 10 -s "$size" 10.32.0.2 >/dev/null; done
   ./weft status connections | grep aarch64 | grep -E " $cipher( |$)"

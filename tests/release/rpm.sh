@@ -11,6 +11,9 @@ for folder in etc usr var; do
 done
 ip link set lo up
 
+# Debian would keep the database in the home folder.
+rpm() { command rpm --dbpath /run/rpmdb "$@"; }
+
 # rpm does not know that dpkg has installed a shell.
 rpm --install --nodeps "$1"
 rpm --verify --nodeps weft
