@@ -50,7 +50,7 @@ for cipher in aegis-256x2 aegis-256 aes-256-gcm chacha20-poly1305; do
   done
   # Every length of a last block, and frames of the full size.
   for size in $(seq 56 120) 1300 8000; do ping -q -c 1 -w 10 -s "$size" 10.32.0.2 >/dev/null; done
-  ./weft status connections | grep aarch64 | grep -E " $cipher( |$)"
+  ./weft status connections | grep aarch64 | grep -E "cipher=$cipher( |$)"
   ./weft stop >/dev/null 2>&1
 done
 echo "arm64: frames pass with each cipher"
