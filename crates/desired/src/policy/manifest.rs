@@ -2,6 +2,7 @@
 
 mod cluster;
 mod read;
+mod values;
 
 use std::collections::BTreeSet;
 use std::str::FromStr;

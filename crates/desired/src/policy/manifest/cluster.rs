@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::read::{cidr, number, number_or_name, protocol};
+use super::values::{cidr, number, number_or_name, protocol};
 use super::{Action, Direction, IpBlock, Number, Peer, Port, Protocol, Tier};
 use crate::policy::field::{Field, Read};
 use crate::policy::selector::Selector;

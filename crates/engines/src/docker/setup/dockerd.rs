@@ -98,8 +98,9 @@ mod tests {
         let pid_file = dir.path().join("docker.pid");
         fs::write(&pid_file, std::process::id().to_string()).unwrap();
         let config = dir.path().join("docker/daemon.json");
-        assert!(Dockerd::find(&pid_file, &config).is_none());
         let own = i32::try_from(std::process::id()).unwrap();
+        // This machine may have a real one.
+        assert!(Dockerd::find(&pid_file, &config).is_none_or(|found| found.pid != own));
         assert!(has_same_folder(own, &config));
     }
 
