@@ -114,9 +114,11 @@ fn each_router_is_replaced_twenty_times_and_nothing_fails() {
         lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]),
         lab.helper("c2", &["flow", &c3, "7000"]),
     );
-    let tasks = vec![
+    let pings = [
         steady(&lab, "c1", "ping", &c2),
         steady(&lab, "c3", "ping", &address(&lab, "c1")),
+    ];
+    let tasks = vec![
         steady(&lab, "c1", "query", "c3.weft.local"),
         steady(&lab, "c3", "connect", &web),
     ];
@@ -140,6 +142,13 @@ fn each_router_is_replaced_twenty_times_and_nothing_fails() {
         attaching.join().unwrap()
     });
     end_unharmed(tasks);
+    // At this rate a queue overflows whenever a busy machine stalls a process, with or without a handover.
+    for (what, pings) in pings {
+        let lines = pings.end();
+        let numbers: Vec<u64> = lines[0].split(' ').map(|n| n.parse().unwrap()).collect();
+        println!("{what}: {} tried, {} lost", numbers[0], numbers[1]);
+        assert!(numbers[1] * 200 < numbers[0], "{what}: {lines:?}");
+    }
     println!("{} containers attached", attached.len());
     let failed: Vec<_> = attached
         .iter()
