@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-/// The durations of leases and takeovers; see `docs/ipam-protocol.md`.
+/// The durations of leases and takeovers; see `docs/internals/ipam-protocol.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Times {
     /// How often an owner renews its lease.
@@ -21,7 +21,7 @@ pub struct Times {
 }
 
 impl Times {
-    /// The durations that routers use. A takeover waits for two leases: `docs/ipam-protocol.md` says how far clocks may
+    /// The durations that routers use. A takeover waits for two leases: `docs/internals/ipam-protocol.md` says how far clocks may
     /// differ.
     pub const DEFAULT: Self = Self {
         ack: Duration::from_secs(10),

@@ -31,7 +31,7 @@
 //! ```
 //!
 //! [`Allocator`] is the state machine of one pool, [`Pools`] that of all. Neither has a clock, sockets or
-//! randomness of its own. `docs/ipam-protocol.md` describes the protocol, and why it is safe.
+//! randomness of its own. `docs/internals/ipam-protocol.md` describes the protocol, and why it is safe.
 #![forbid(unsafe_code)]
 
 mod addr;

@@ -92,7 +92,7 @@ fn nothing_is_left_unfinished() {
 
 #[test]
 fn every_test_that_the_page_on_faults_names_is_there() {
-    let page = fs::read_to_string(root().join("docs/faults.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/internals/faults.md")).unwrap();
     let quoted = page.split('`').skip(1).step_by(2);
     let named: Vec<_> = quoted
         .filter(|word| word.contains('_') && !word.contains(' '))

@@ -3,7 +3,7 @@
 //! An owner regularly asks all electors to *acknowledge* what it owns. An elector does so if its ring agrees on
 //! that and on the electors. A *blocking set* has an elector in common with every majority. So as long as its
 //! acknowledgements are fresh, no majority can have taken over what they are for: it would have had to wait
-//! until they expire. We allocate, claim and grant only inside of that; see `docs/ipam-protocol.md`.
+//! until they expire. We allocate, claim and grant only inside of that; see `docs/internals/ipam-protocol.md`.
 //!
 //! Acknowledgements are never saved. A peer asks again after a start, so one that was restored from an old disk
 //! first learns what it has granted since. Only a successor in a handover gets them, since it has the very same ring.

@@ -290,7 +290,7 @@ fn one_cut_off_with_newcomers_is_taken_over_and_comes_back() {
     }
 }
 
-/// An elector that forgets a vote makes a takeover unsafe: see `docs/ipam-protocol.md`.
+/// An elector that forgets a vote makes a takeover unsafe: see `docs/internals/ipam-protocol.md`.
 fn forgets_no_vote(old: Option<&Saved>, cluster: &Cluster, n: usize) -> bool {
     let now = cluster.peers[n].disk.as_ref();
     old.zip(now)

@@ -41,7 +41,7 @@ pub struct Routes {
 /// Computes our routes; the broadcast trees when somebody first asks for them.
 ///
 /// For n peers with e connections between them the cost is O(e + n·log n), and O(n² + e·n / 64) for the
-/// trees, see `docs/scale.md` for times.
+/// trees, see `docs/internals/scale.md` for times.
 pub fn compute(topology: &Topology) -> Routes {
     Graphs::new(topology).routes(topology.us())
 }

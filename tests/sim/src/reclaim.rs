@@ -123,7 +123,7 @@ fn something_happens(world: &mut World, n: usize, old: &mut [Option<Disk>]) {
 }
 
 /// With two electors only the barrier protects, and a vote that is forgotten makes a takeover unsafe: see
-/// `docs/ipam-protocol.md`.
+/// `docs/internals/ipam-protocol.md`.
 fn may_be_put_back(old: &Disk, new: &Disk) -> bool {
     let rings = old
         .pools
