@@ -22,27 +22,27 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not reach {{ $value }} hosts"
-          description: "`weft check` names them and the remedy; `weft rmpeer` gives back the addresses of one that is gone for good."
+          description: "`weft check` names them and the remedy; `weft host remove` gives back the addresses of one that is gone for good."
       - alert: WeftWarnings
         expr: weft_warnings > 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} warnings"
-          description: "`weft status --check` prints them, each with what to do."
+          description: "`weft check --local` prints them, each with what to do."
       - alert: WeftAddressesWaitedFor
         expr: weft_ipam_pending_requests > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "Containers on {{ $labels.instance }} wait for an address"
-          description: "`weft status ipam` says what each waits for."
+          description: "`weft network ranges` says what each waits for."
       - alert: WeftAddressConflict
         expr: weft_ipam_conflicts > 0
         labels: { severity: critical }
         annotations:
           summary: "Containers on {{ $labels.instance }} are cut off, because others have their addresses"
-          description: "`weft status ipam` has the commands that give them new ones."
+          description: "`weft network ranges` has the commands that give them new ones."
       - alert: WeftOverloaded
         expr: weft_event_loop_longest_turn_seconds > 1 or rate(weft_drops_total{reason=~"send_failed|tap_full"}[5m]) > 1
         for: 10m

@@ -7,14 +7,24 @@ use clap::Command;
 use clap_complete::Shell;
 
 /// Prints the completion script for a shell.
-pub(crate) fn complete(shell: Shell, mut command: Command) -> io::Result<()> {
-    let mut text = Vec::new();
-    clap_complete::generate(shell, &mut command, "weft", &mut text);
-    match io::stdout().write_all(&text) {
+pub(crate) fn complete(shell: Shell, command: &Command) -> io::Result<()> {
+    match io::stdout().write_all(&script(shell, command)) {
         // A reader that goes away early has seen what it wanted.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         done => done,
     }
+}
+
+/// The generator would offer hidden commands too.
+fn script(shell: Shell, command: &Command) -> Vec<u8> {
+    let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
+    let mut offered = Command::new("weft")
+        .version(env!("CARGO_PKG_VERSION"))
+        .args(command.get_arguments())
+        .subcommands(visible);
+    let mut text = Vec::new();
+    clap_complete::generate(shell, &mut offered, "weft", &mut text);
+    text
 }
 
 /// Writes `weft.1`, `weft-launch.1` and so on.
@@ -31,12 +41,11 @@ mod tests {
     use crate::Weft;
 
     #[test]
-    fn every_shell_knows_every_command_and_each_has_a_page() {
+    fn every_shell_offers_the_visible_commands_and_each_has_a_page() {
         for shell in Shell::value_variants() {
-            let mut text = Vec::new();
-            clap_complete::generate(*shell, &mut Weft::command(), "weft", &mut text);
-            let text = String::from_utf8(text).unwrap();
-            assert!(text.contains("dns-lookup"), "{shell}");
+            let text = String::from_utf8(script(*shell, &Weft::command())).unwrap();
+            assert!(text.contains("remove-range"), "{shell}");
+            assert!(!text.contains("rmrange"), "{shell}");
         }
         let dir = tempfile::TempDir::new().unwrap();
         let to = dir.path().join("man1");

@@ -115,7 +115,7 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
     // Nodes of a cluster are those that there are now.
     if !resumed.is_empty() && !args.kubernetes.kubernetes && !args.takeover {
         tell(&format!(
-            "connecting again to the peers of the last run: {}. `weft forget` drops them, and so does `weft launch --no-resume`.",
+            "connecting again to the peers of the last run: {}. `weft host forget` drops them, and so does `weft launch --no-resume`.",
             resumed.join(", ")
         ));
     }
@@ -228,7 +228,7 @@ fn not_up(code: Option<i32>, log: &Path, from: u64) -> anyhow::Error {
     });
     if code == Some(exit::ALREADY_RUNNING.into()) {
         return AlreadyRunning(
-            "or `weft state edit` is open: another process holds its state".to_owned(),
+            "or `weft debug state edit` is open: another process holds its state".to_owned(),
         )
         .into();
     }

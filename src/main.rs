@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod advice;
 mod completion;
+mod help;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -16,15 +17,17 @@ use weft::{launch, plugin, proxy, restart, start};
 use weft_cli::commands::lab::LabArgs;
 use weft_cli::commands::launch::greeting;
 use weft_cli::{
-    ClientCommand, GlobalArgs, LaunchArgs, Output, ProxyArgs, exit, values, variables, weave,
-    weave_name, with_causes,
+    ClientCommand, DebugCommand, GlobalArgs, LaunchArgs, Output, ProxyArgs, exit, values,
+    variables, weave, weave_name, with_causes,
 };
 use weft_engines::cni::{self, netavark};
 use weft_engines::docker::runtime;
 
-/// One Ethernet for containers on many hosts, by name, with nothing else to run
+use crate::help::Headings;
+
+/// One network for containers on many hosts
 #[derive(Parser)]
-#[command(name = "weft", version, max_term_width = 100)]
+#[command(name = "weft", version, max_term_width = 100, with_headings())]
 struct Weft {
     #[command(flatten)]
     global: GlobalArgs,
@@ -34,6 +37,7 @@ struct Weft {
 
 #[derive(Subcommand)]
 enum Command {
+    #[command(alias = "up")]
     Launch(Box<LaunchArgs>),
     Restart(restart::RestartArgs),
     /// Succeed once the router of this container has taken over; the startup probe of a pod
@@ -49,12 +53,17 @@ enum Command {
         override_usage = "weft lab [OPTIONS] [-- <LAUNCH_ARGUMENT>...]\n       weft lab <COMMAND> [OPTIONS]"
     )]
     Lab(LabArgs),
+    #[command(subcommand)]
+    Debug(Debug),
+    #[command(hide = true)]
     Plugin(plugin::PluginArgs),
+    /// The same as `weft debug state`
+    #[command(hide = true)]
     State(StateArgs),
-    /// Print what has a shell complete weft's commands: `source <(weft completion bash)`
+    /// Generate shell completions
     #[command(after_help = "Example:\n  source <(weft completion bash)")]
     Completion {
-        /// Which shell is to complete weft's commands
+        /// The shell
         #[arg(value_name = "SHELL")]
         shell: Shell,
     },
@@ -65,6 +74,18 @@ enum Command {
         #[arg(value_name = "DIR")]
         to: PathBuf,
     },
+}
+
+/// Watch and capture traffic, and inspect the router
+#[derive(Subcommand)]
+#[command(after_help = "\
+Examples:
+  weft debug watch --dropped            connections that fail, and why
+  weft debug report --bundle weft.txt   everything for a bug report, without secrets")]
+enum Debug {
+    #[command(flatten)]
+    Client(DebugCommand),
+    State(StateArgs),
 }
 
 fn main() -> ExitCode {
@@ -84,13 +105,16 @@ fn main() -> ExitCode {
     let done = match command {
         Command::Lab(args) => return weft_cli::commands::lab::run(args),
         Command::Client(command) => return weft_cli::run(command, &global),
+        Command::Debug(Debug::Client(command)) => {
+            return weft_cli::run(ClientCommand::Debug(command), &global);
+        }
         Command::Restart(args) => restart::run(&global, &args, &Weft::command()),
         Command::Probe => restart::probe(&global),
         Command::Plugin(args) => plugin::run(&global.socket, &args),
         Command::Proxy(args) => proxy::run(&global, &args),
-        Command::State(args) => state::run(&global, &args),
+        Command::State(args) | Command::Debug(Debug::State(args)) => state::run(&global, &args),
         Command::Completion { shell } => {
-            completion::complete(shell, Weft::command()).map_err(Into::into)
+            completion::complete(shell, &Weft::command()).map_err(Into::into)
         }
         Command::ManPages { to } => completion::pages(&to, Weft::command()).map_err(Into::into),
         Command::Launch(mut args) => {

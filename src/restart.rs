@@ -25,9 +25,9 @@ use crate::clock::now;
 use crate::launch::LAST_WORDS;
 use crate::program::{DETACHED, STANDING_BY};
 
-/// Replace the running router without loss, by this program or with new settings
+/// Restart the router without losing traffic, to upgrade it or change settings
 ///
-/// Frames, queries and calls wait for some milliseconds. Settings that are not given stay as they
+/// Traffic, queries and calls wait for some milliseconds. Settings that are not given stay as they
 /// are, and the configuration file is read again. If the new router cannot start, the old one goes on.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
@@ -36,7 +36,7 @@ Examples:
   weft restart --dns-ttl 5            with one setting changed
   weft restart --no-fastdp=false      with a switch turned off again")]
 pub struct RestartArgs {
-    /// What is to change, as for `weft launch`
+    /// Settings to change, as for `weft launch`
     #[arg(
         value_name = "LAUNCH_ARGUMENT",
         trailing_var_arg = true,

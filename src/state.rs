@@ -282,7 +282,7 @@ pub(crate) enum RingError {
     /// It is not what we wrote.
     #[error(
         "an address ring in the state file is damaged ({0}): put back a good copy of the file, or give this peer's \
-         addresses up with `weft reset --force` (then run `weft rmpeer` for its old name on another peer)"
+         addresses up with `weft reset --force` (then run `weft host remove` for its old name on another peer)"
     )]
     Damaged(#[from] Malformed),
     /// It is not what people may write.

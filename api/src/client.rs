@@ -603,7 +603,7 @@ mod tests {
     async fn a_refusal_keeps_its_words_status_and_hint() {
         let refusal = Refusal {
             error: "no peer is called host9".to_owned(),
-            hint: Some("see `weft status peers`".to_owned()),
+            hint: Some("see `weft host list`".to_owned()),
         };
         let answer = (StatusCode::NOT_FOUND, Json(refusal));
         let router = Router::new()
@@ -616,7 +616,7 @@ mod tests {
         let error = client.take_over("host9").await.unwrap_err();
         assert!(error.is_not_found());
         assert_eq!(error.to_string(), "no peer is called host9");
-        assert_eq!(error.hint(), Some("see `weft status peers`"));
+        assert_eq!(error.hint(), Some("see `weft host list`"));
         let error = client.status().await.unwrap_err();
         assert_eq!(error.to_string(), "the router answers 502 Bad Gateway: oh");
     }

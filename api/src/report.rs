@@ -131,6 +131,15 @@ pub struct Router {
     pub drops: BTreeMap<String, u64>,
 }
 
+impl Router {
+    /// What people call a peer: its nickname, or its name if it has none.
+    pub fn host_name(&self, name: PeerName) -> String {
+        let peer = self.peers.iter().find(|peer| peer.name == name);
+        let peer = peer.filter(|peer| !peer.nickname.is_empty());
+        peer.map_or_else(|| name.to_string(), |peer| peer.nickname.clone())
+    }
+}
+
 /// The connection status of a target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetStatus {

@@ -7,12 +7,27 @@ use serde::Serialize;
 use thiserror::Error;
 use weft_api::{CallError, Client};
 
+use crate::table::Table;
 use crate::{Output, exit, with_causes};
 
 /// The requested item does not exist.
 #[derive(Debug, Error)]
 #[error("{0}")]
 pub(crate) struct Missing(pub(crate) String);
+
+/// The command has printed the problems that it found; only the exit code is left to say so.
+#[derive(Debug, Error)]
+#[error("problems were found")]
+struct Reported;
+
+/// Fails without a further message unless all is well.
+pub(crate) fn verdict(is_well: bool) -> Done {
+    if is_well {
+        Ok(())
+    } else {
+        Err(Reported.into())
+    }
+}
 
 pub(crate) type Done = anyhow::Result<()>;
 
@@ -38,6 +53,9 @@ impl Caller {
         let Err(error) = done else {
             return exit::OK;
         };
+        if error.is::<Reported>() {
+            return exit::ERROR;
+        }
         let refusal = call(&error);
         self.output
             .error(&with_causes(&error), refusal.and_then(CallError::hint));
@@ -74,5 +92,11 @@ impl Caller {
         text: impl FnOnce(&T) -> String,
     ) -> Done {
         Ok(self.output.show(value, |value, _| text(value))?)
+    }
+
+    /// Prints a list: as JSON if that is wanted, else as a table, which has headings on a terminal.
+    pub(crate) fn list<T: Serialize>(&mut self, value: &T, table: &Table) -> Done {
+        let with_headings = self.output.is_terminal();
+        self.show(value, |_| table.text(with_headings))
     }
 }

@@ -22,6 +22,7 @@ pub mod relaunch;
 mod settings;
 pub mod status;
 mod suggestions;
+mod table;
 #[cfg(test)]
 mod testing;
 pub mod values;
@@ -31,5 +32,5 @@ pub mod weave_name;
 
 pub use commands::launch::LaunchArgs;
 pub use commands::proxy::ProxyArgs;
-pub use commands::{ClientCommand, GlobalArgs, run};
+pub use commands::{ClientCommand, DebugCommand, GlobalArgs, run};
 pub use output::{Output, OutputError, Paint, with_causes};

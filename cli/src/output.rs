@@ -11,6 +11,7 @@ pub struct Output {
     json: bool,
     results: Box<dyn Write>,
     paint: Paint,
+    is_terminal: bool,
     remarks: Box<dyn Write>,
     error_label: String,
 }
@@ -80,6 +81,7 @@ impl Output {
         Self {
             json,
             paint: Paint::of(&io::stdout()),
+            is_terminal: io::stdout().is_terminal(),
             // Not locked: other threads may log to standard error meanwhile.
             results: Box::new(io::stdout()),
             error_label: Paint::of(&io::stderr()).bad("error:"),
@@ -90,6 +92,11 @@ impl Output {
     /// Whether results are printed as JSON.
     pub(crate) fn is_json(&self) -> bool {
         self.json
+    }
+
+    /// Whether results go to a terminal, where no script depends on their form.
+    pub(crate) fn is_terminal(&self) -> bool {
+        self.is_terminal
     }
 
     /// Prints a value: as one indented JSON value if that is wanted, else as the text made of it.
@@ -148,6 +155,11 @@ impl Output {
         let _ = writeln!(self.remarks, "weft: {}", printable(text));
     }
 
+    /// Prints a note that names weft itself.
+    pub(crate) fn announce(&mut self, text: &str) {
+        let _ = writeln!(self.remarks, "{}", printable(text));
+    }
+
     /// Says what went wrong and what to do.
     pub fn error(&mut self, error: &str, hint: Option<&str>) {
         let error = printable(error);
@@ -188,6 +200,11 @@ pub(crate) fn count(number: usize, what: &str) -> String {
     format!("{number} {what}{plural}")
 }
 
+/// Microseconds as `1.250 ms`.
+pub(crate) fn ms(micros: u64) -> String {
+    format!("{}.{:03} ms", micros / 1000, micros % 1000)
+}
+
 /// Each item on a line of its own.
 pub(crate) fn lines(items: impl IntoIterator<Item: Display>) -> String {
     items.into_iter().map(|item| format!("{item}\n")).collect()
@@ -197,42 +214,6 @@ pub(crate) fn lines(items: impl IntoIterator<Item: Display>) -> String {
 pub(crate) fn joined(items: impl IntoIterator<Item: Display>, separator: &str) -> String {
     let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     items.join(separator)
-}
-
-/// A table with one row per item, each followed by the item's problems.
-pub(crate) fn table_with_trouble<T>(
-    all: &[T],
-    row: impl Fn(&T) -> Vec<String>,
-    trouble: impl Fn(&T) -> &Vec<String>,
-) -> String {
-    let lines = table(&all.iter().map(row).collect::<Vec<_>>());
-    lines
-        .lines()
-        .zip(all)
-        .map(|(line, one)| {
-            let trouble = trouble(one).iter().map(|why| format!("  {why}\n"));
-            format!("{line}\n{}", trouble.collect::<String>())
-        })
-        .collect()
-}
-
-/// Formats rows, with each column as wide as its content.
-pub(crate) fn table(rows: &[Vec<String>]) -> String {
-    let width = |column: usize| {
-        rows.iter()
-            .filter_map(|row| row.get(column))
-            .map(|cell| cell.chars().count())
-            .max()
-            .unwrap_or_default()
-    };
-    let line = |row: &Vec<String>| {
-        let cells = row
-            .iter()
-            .enumerate()
-            .map(|(column, cell)| format!("{cell:0$}", width(column)));
-        format!("{}\n", joined(cells, "  ").trim_end())
-    };
-    rows.iter().map(line).collect()
 }
 
 #[cfg(test)]
@@ -269,6 +250,7 @@ pub(crate) mod testing {
             let output = Self {
                 json,
                 paint: Paint::Plain,
+                is_terminal: false,
                 results: Box::new(results.clone()),
                 remarks: Box::new(remarks.clone()),
                 error_label: "error:".to_owned(),

@@ -1,6 +1,6 @@
 //! Suggestions for unknown commands.
 //!
-//! clap suggests any similar spelling. It would answer `weft restart` with `reset`, which destroys the network, so
+//! clap suggests any similar spelling. It would answer `weft rest` with `reset`, which destroys the network, so
 //! destructive commands are never suggested.
 
 use std::ffi::OsString;
@@ -9,28 +9,26 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Error};
 
 /// Commands that users know from other tools, and their equivalents here.
-const USUAL: [(&[&str], &str); 7] = [
-    (
-        &["restart"],
-        "`weft stop`, then `weft launch`; or `systemctl restart weft`",
-    ),
-    (&["start", "up", "run"], "`weft launch`"),
-    (&["down", "kill"], "`weft stop`"),
+const USUAL: [(&[&str], &str); 6] = [
+    (&["start", "run"], "`weft launch`"),
+    (&["kill"], "`weft stop`"),
     (
         &["rm", "remove", "delete", "del"],
-        "`weft detach CONTAINER` takes a container off the network, `weft forget HOST` stops connecting to a host",
+        "`weft detach CONTAINER` takes a container off the network, `weft host remove HOST` removes a dead host",
     ),
     (
         &["ls", "list"],
-        "`weft ps` lists containers, `weft status` the rest",
+        "`weft ps` lists containers, `weft host list` hosts",
     ),
-    (&["join", "add"], "`weft connect HOST`"),
+    (&["add"], "`weft host connect HOST`"),
     (
         &["log", "logs"],
         "`journalctl -u weft`, or /var/lib/weft/weft.log",
     ),
 ];
-const DESTRUCTIVE: [&str; 6] = ["reset", "revoke", "rmpeer", "rmrange", "stop", "forget"];
+const DESTRUCTIVE: [&str; 7] = [
+    "reset", "revoke", "rmpeer", "rmrange", "stop", "down", "forget",
+];
 
 /// An error that names the equivalent of an unknown command, where clap's suggestion would mislead. Within a
 /// group such as `weft policy`, it lists the group's commands.
@@ -108,7 +106,7 @@ mod tests {
 
     #[test]
     fn within_a_group_its_own_commands_are_named() {
-        let answer = answer("policy delete db");
+        let answer = answer("policy del db");
         assert!(
             answer.contains("remove") && !answer.contains("detach"),
             "{answer}"
@@ -118,14 +116,14 @@ mod tests {
     #[test]
     fn no_typing_error_is_answered_with_a_command_that_destroys() {
         let typed = [
-            "restart", "delete", "remove", "rm", "rest", "rese", "revok", "rmper", "sto", "forge",
+            "dow", "delete", "remove", "rm", "rest", "rese", "revok", "rmper", "sto", "forge",
         ];
         for typed in typed {
             let answer = answer(typed);
             let proposes = |name: &&str| answer.contains(&format!("'{name}'"));
             assert!(!DESTRUCTIVE.iter().any(proposes), "{typed}: {answer}");
         }
-        assert!(answer("restart").contains("weft launch"));
+        assert!(answer("start").contains("weft launch"));
         assert!(answer("statu").contains("'status'"));
     }
 }

@@ -118,12 +118,20 @@ fn config_file(
     Ok(file)
 }
 
-/// The help for a trailing `-h`, in commands where Weave Net's `-h NAME` uses that letter.
+/// The short help for a trailing `-h`, which leaves out the variables. It also serves commands where Weave Net's
+/// `-h NAME` uses that letter.
 fn help(definition: Command, words: &[OsString]) -> Option<Error> {
-    let (last, before) = words.split_last()?;
-    let asked = (last == "-h").then(|| before.iter().cloned().chain(["--help".into()]));
-    let error = definition.try_get_matches_from(asked?).err()?;
-    (error.kind() == ErrorKind::DisplayHelp).then_some(error)
+    fn brief(command: Command) -> Command {
+        let command = command.mut_args(|arg| arg.hide_env(true));
+        command.mut_subcommands(brief)
+    }
+    let (_, before) = words.split_last().filter(|(last, _)| *last == "-h")?;
+    let definition = brief(definition);
+    ["-h", "--help"].into_iter().find_map(|flag| {
+        let words = before.iter().cloned().chain([flag.into()]);
+        let error = definition.clone().try_get_matches_from(words).err()?;
+        (error.kind() == ErrorKind::DisplayHelp).then_some(error)
+    })
 }
 
 /// The definition without any check of values; switches may have one, as in `--no-dns=false`.
@@ -695,10 +703,8 @@ mod tests {
     #[test]
     fn free_text_and_operands_are_left_as_they_are() {
         let words = ["report", "--format", " {{a}},\"{{b}}\" "];
-        let Words::Client(ClientCommand::Report(args)) = asked(&words).unwrap().command else {
-            panic!("report");
-        };
-        assert_eq!(args.format.as_deref(), Some(words[2]));
+        let parsed = format!("{:?}", asked(&words).unwrap().command);
+        assert!(parsed.contains(&format!("format: {:?}", Some(words[2]))));
         let words = ["attach", "10.0.0.1/8", "netns:a,b", "--timeout", "2 min"];
         let Words::Client(ClientCommand::Attach(args)) = asked(&words).unwrap().command else {
             panic!("attach");

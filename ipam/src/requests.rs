@@ -55,7 +55,7 @@ impl fmt::Display for AddressRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RequestError {
     /// Too many requests are waiting.
-    #[error("{MAX_PENDING} requests wait for addresses already: see `weft status ipam`")]
+    #[error("{MAX_PENDING} requests wait for addresses already: see `weft network ranges`")]
     TooMany,
     /// This host has no pool to allocate from.
     #[error(
@@ -124,7 +124,7 @@ pub enum RequestError {
     },
     /// The ring has too many entries for a grant of one address.
     #[error(
-        "address {addr} is owned by other peer {peer} - the ring is cut into as many ranges as it may have, `weft rmpeer` or `weft reset` of peers that are gone does not change that: allocate instead of claiming"
+        "address {addr} is owned by other peer {peer} - the ring is cut into as many ranges as it may have, `weft host remove` or `weft reset` of peers that are gone does not change that: allocate instead of claiming"
     )]
     RingFull {
         /// The address.
@@ -150,7 +150,7 @@ pub enum RequestError {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RemovePoolError {
     /// There is no such pool.
-    #[error("there is no address range {pool}: `weft status ipam` lists the existing ones")]
+    #[error("there is no address range {pool}: `weft network ranges` lists the existing ones")]
     Unknown {
         /// The pool.
         pool: Cidr,
@@ -174,14 +174,16 @@ pub enum RemovePoolError {
         by: ContainerId,
     },
     /// A container of this host is waiting for an address in the pool.
-    #[error("a container of this host waits for an address of {pool}: `weft status ipam` names it")]
+    #[error(
+        "a container of this host waits for an address of {pool}: `weft network ranges` names it"
+    )]
     Awaited {
         /// The pool.
         pool: Cidr,
     },
     /// Another peer needs it, or did not answer.
     #[error(
-        "the address range {pool} stays: {peer} has containers in it, or did not answer; see `weft status ipam` there"
+        "the address range {pool} stays: {peer} has containers in it, or did not answer; see `weft network ranges` there"
     )]
     Kept {
         /// The pool.

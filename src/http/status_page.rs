@@ -192,7 +192,7 @@ async fn flows_stay_here(
         return next.run(request).await;
     }
     let refusal = Failure::bad("flows are shown only to clients at a loopback address");
-    let hint = "use `ssh -L 6782:127.0.0.1:6782 HOST`, or run `weft watch` on the host";
+    let hint = "use `ssh -L 6782:127.0.0.1:6782 HOST`, or run `weft debug watch` on the host";
     Refusal(refusal.hint(hint)).into_response()
 }
 

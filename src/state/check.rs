@@ -104,7 +104,7 @@ fn danger(range: &str, before: &PoolState, after: Option<&PoolState>) -> Option<
     (was.ring != is.ring).then(|| {
         format!(
             "the ring of {range} is another one: it is agreed on by all hosts, and if one alone changes it, two containers \
-             may get one address; `weft rmpeer` takes over what a dead peer owned"
+             may get one address; `weft host remove` takes over what a dead peer owned"
         )
     })
 }

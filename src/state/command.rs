@@ -20,14 +20,14 @@ use crate::clock::now;
 /// How long a router may take to say what peers are called.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Show or edit what this host keeps for the next start
+/// Show or edit this host's state file
 ///
-/// The state file, with address ranges and their owners, and the addresses of this host's containers, in clear.
+/// It has the address ranges with their owners, and the addresses of this host's containers.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  weft state show   while the router runs, too
-  weft state edit   after `weft stop`; what you save is checked")]
+  weft debug state show   while the router runs, too
+  weft debug state edit   after `weft stop`; what you save is checked")]
 pub struct StateArgs {
     #[command(subcommand)]
     command: StateCommand,
@@ -85,7 +85,7 @@ fn edit(dir: &Path, socket: &Path, output: &mut Output) -> anyhow::Result<()> {
     let store = match block_on(Store::open_when_free(dir))? {
         Err(StateError::Locked(_)) => bail!(
             "a router uses the state in {}, and would write over what you change: stop it with `weft stop`, and launch it again afterwards. \
-             If none runs, somebody else has `weft state edit` open",
+             If none runs, somebody else has `weft debug state edit` open",
             dir.display()
         ),
         store => store?,

@@ -35,7 +35,7 @@ pub(super) fn edit(text: &str) -> anyhow::Result<String> {
     match status.context("cannot start a shell")?.code() {
         Some(0) => {}
         Some(NOT_FOUND) => {
-            bail!("there is no editor: name one, as in `EDITOR=nano weft state edit`")
+            bail!("there is no editor: name one, as in `EDITOR=nano weft debug state edit`")
         }
         _ => bail!("the editor ended with an error, so the state stays as it was"),
     }

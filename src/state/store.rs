@@ -50,8 +50,8 @@ pub(crate) enum StateError {
     Locked(PathBuf),
     /// The file is not what we wrote.
     #[error(
-        "the state file {path} is damaged ({reason}). It is left as it is. Repair it with `weft state edit`, put back a good \
-         copy, or give this peer's addresses up with `weft reset --force` (then run `weft rmpeer` for its old name on another peer)"
+        "the state file {path} is damaged ({reason}). It is left as it is. Repair it with `weft debug state edit`, put back a good \
+         copy, or give this peer's addresses up with `weft reset --force` (then run `weft host remove` for its old name on another peer)"
     )]
     Damaged {
         /// The file.

@@ -137,7 +137,7 @@ fn a_mistyped_range_is_removed_from_all_hosts() {
     );
     let remove = ["weft", "rmrange", "10.66.0.0/16"];
     let unknown = lab.exec("host2", &remove);
-    assert!(unknown.said.contains("weft status ipam"), "{unknown:?}");
+    assert!(unknown.said.contains("weft network ranges"), "{unknown:?}");
     lab.ok("host1", &["weft", "attach", "net:10.66.0.0/16", "netns:c1"]);
     let has_it = |host: &str| lab.ok(host, &["weft", "status"]).contains("10.66.0.0/16");
     eventually("host2 knows the range, which is in its way", SOON, || {

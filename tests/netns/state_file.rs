@@ -91,7 +91,7 @@ fn a_damaged_state_file_is_mended_as_the_message_says() {
     lab.ok("host1", &["weft", "stop"]);
     lab.ok("host1", &["sed", "-i", "s/\"targets\"/targets/", STATE]);
     let said = lab.exec("host1", &["weft", "launch"]).failure(1);
-    assert!(said.contains("`weft state edit`"), "{said}");
+    assert!(said.contains("`weft debug state edit`"), "{said}");
     let edit = [
         "env",
         "EDITOR=sed -i s/targets/\\\"targets\\\"/",

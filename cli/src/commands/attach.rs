@@ -1,16 +1,17 @@
-//! `weft attach`, `weft detach` and `weft attach-bridge`, with a note if they are slow or have no effect.
+//! `weft attach` and `weft detach`, for containers, the host and bridges, with a note if they are slow or have no effect.
 
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use clap::Args;
+use clap::{ArgAction, Args};
 use serde_json::json;
 use weft_api::types::ContainerId;
 use weft_api::{CallError, Cidr, Client, Report};
 use weft_engines::attach::detach::detach;
-use weft_engines::attach::{AttachOptions, attach, bits};
+use weft_engines::attach::expose::{self, Masquerade};
+use weft_engines::attach::{AttachOptions, attach, bits, make_ranges};
 use weft_engines::docker::runtime::hosts;
 use weft_engines::docker_client::Docker;
 use weft_engines::{AddressSpec, Container, ParseAddressError, ParseTargetError, Target};
@@ -18,104 +19,153 @@ use weft_linux::{Netlink, bridge_link};
 use weft_wire::NetworkKey;
 
 use crate::caller::{Caller, Done, call};
-use crate::commands::ping::nickname;
 use crate::flag_parsers::Ifname;
 use crate::labels::{label, labels};
 use crate::output::{joined, lines};
 use crate::values::duration;
 use crate::weave::AttachFlags;
 
-/// Put a container on the network, and print its addresses
+/// Put a container or this host on the network
 ///
-/// It gets an interface `ethwe`. Attaching again adds further addresses.
+/// Prints its addresses. A container gets the interface `ethwe`; attaching it again adds addresses.
 #[derive(Debug, Clone, Args)]
-#[command(override_usage = "weft attach [OPTIONS] [ADDR]... <CONTAINER>")]
+#[command(override_usage = "\
+weft attach [OPTIONS] [ADDR]... <CONTAINER>
+       weft attach --host [OPTIONS] [ADDR]...
+       weft attach --bridge <BRIDGE>")]
 #[command(after_help = "\
 Arguments:
-  [ADDR]...    Addresses wanted [default: net:default]
-  <CONTAINER>  Docker name or id, pid:N, netns:NAME or netns:/PATH
-
-Addresses:
-  [ip:]A.B.C.D/N  this address, of a subnet with a prefix of N bits
-  net:A.B.C.D/N   any address of this subnet, which becomes a range of its own if it is in none
-  net:default     any address of the default subnet
+  <CONTAINER>     Docker name or id, pid:N, netns:NAME or netns:/PATH
+  [ADDR]...       Any of these [default: net:default]
+    A.B.C.D/N       this address, in a subnet with a prefix of N bits
+    net:A.B.C.D/N   any address of this subnet, which becomes a range if it is in none
+    net:default     any address of the default subnet
 
 Examples:
-  weft attach db                    any address of the default subnet
-  weft attach 10.32.7.7/12 db       just this one
-  weft attach netns:/run/netns/c1   no container engine is needed")]
+  weft attach db
+  weft attach 10.32.7.7/12 db   with this address
+  weft attach --host            this host reaches all containers, and routes them to the outside")]
 pub struct AttachArgs {
     /// Addresses wanted, then the container.
-    #[arg(value_name = "ADDR|CONTAINER", required = true, hide = true)]
+    #[arg(value_name = "ADDR|CONTAINER", required_unless_present_any = ["host", "bridge"], hide = true)]
     pub operands: Vec<AddressOrTarget>,
-    /// Name it gets [default: what Docker calls it, if it is a Docker container]
-    #[arg(short, long, value_name = "FQDN", conflicts_with = "without_dns")]
+    /// DNS name [default: the container's name in Docker]
+    #[arg(short, long, value_name = "NAME", conflicts_with = "without_dns")]
     pub name: Option<String>,
-    /// Network it is put on: a name, or subnet:A.B.C.D/N for one of Docker's known by its subnet. The
-    /// interface there is called `ethwe-NAME`
+    /// Network to join: a name, or subnet:A.B.C.D/N for one of Docker's
+    ///
+    /// The interface there is called `ethwe-NAME`.
     #[arg(long, value_name = "NAME", value_parser = NetworkKey::typed, default_value = "default")]
     pub network: NetworkKey,
-    /// Leave multicast to the container's other interfaces
+    /// Add no route for multicast
     #[arg(long)]
     pub no_multicast_route: bool,
-    /// Give it neither a name nor a route to the resolver
+    /// Add neither a name nor a route to the resolver
     #[arg(long)]
     pub without_dns: bool,
-    /// Label that policies can select, in addition to the container's Docker labels; can be repeated
+    /// Label for services, policies and gateways to select by; repeatable
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     pub labels: Vec<(String, String)>,
-    /// Limit its traffic to this many bits per second in each direction, such as 50M
+    /// Limit traffic in each direction, in bits per second, such as 50M
     #[arg(long, value_name = "RATE", value_parser = bits)]
     pub bandwidth: Option<u64>,
-    /// Give up if there is no address after this time, such as 30s [default: wait]
+    /// Give up waiting for an address after this time, such as 30s
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub timeout: Option<Duration>,
+    /// Attach this host itself
+    #[arg(long, conflicts_with_all = OF_CONTAINERS)]
+    pub host: bool,
+    /// With --host: do not masquerade traffic to and from the outside
+    #[arg(long, requires = "host")]
+    pub without_masquerade: bool,
+    /// Attach another bridge of this host, such as docker0
+    ///
+    /// Its containers need addresses in the network's range.
+    #[arg(long, value_name = "BRIDGE", conflicts_with_all = OF_CONTAINERS, conflicts_with_all = ["host", "name", "operands"])]
+    pub bridge: Option<Ifname>,
     /// Flags of Weave Net.
     #[command(flatten)]
     pub weave: AttachFlags,
 }
 
-/// Take a container, or some of its addresses, off the network, and print them
+/// The options of `attach` that only a container can have.
+const OF_CONTAINERS: [&str; 8] = [
+    "network",
+    "no_multicast_route",
+    "without_dns",
+    "labels",
+    "bandwidth",
+    "timeout",
+    "rewrite_hosts",
+    "add_host",
+];
+
+/// Take a container or this host off the network
+///
+/// Prints the addresses that were freed.
 #[derive(Debug, Clone, Args)]
-#[command(override_usage = "weft detach [OPTIONS] [ADDR]... <CONTAINER>")]
+#[command(override_usage = "\
+weft detach [ADDR]... <CONTAINER>
+       weft detach --host [ADDR]...
+       weft detach --bridge <BRIDGE>")]
 #[command(after_help = "\
 Arguments:
-  [ADDR]...    Addresses to take away [default: net:default, all of the default subnet]
-  <CONTAINER>  Docker name or id, pid:N, netns:NAME or netns:/PATH; it may have stopped already
-
-Addresses:
-  [ip:]A.B.C.D/N  this address
-  net:A.B.C.D/N   all addresses of this subnet
-  net:default     all addresses of the default subnet
+  <CONTAINER>     Docker name or id, pid:N, netns:NAME or netns:/PATH; it may have stopped
+  [ADDR]...       Any of these [default: net:default]
+    A.B.C.D/N       this address
+    net:A.B.C.D/N   all addresses of this subnet
+    net:default     all addresses of the default subnet
 
 Example:
   weft detach db")]
 pub struct DetachArgs {
     /// Addresses to take away, then the container.
-    #[arg(value_name = "ADDR|CONTAINER", required = true, hide = true)]
-    pub(super) operands: Vec<AddressOrTarget>,
+    #[arg(value_name = "ADDR|CONTAINER", required_unless_present_any = ["host", "bridge"], hide = true)]
+    operands: Vec<AddressOrTarget>,
+    /// Detach this host itself
+    #[arg(long)]
+    host: bool,
+    /// Detach this bridge
+    #[arg(long, value_name = "BRIDGE", conflicts_with_all = ["host", "operands"])]
+    bridge: Option<Ifname>,
 }
 
-/// Connect another bridge of this host to the network, such as docker0 with its containers
-///
-/// Containers there need addresses of their own in the network's range to use it.
+/// Arguments of `attach-bridge`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = "\
-Example:
-  weft attach-bridge docker0")]
 pub struct AttachBridgeArgs {
     /// The other bridge
     #[arg(value_name = "BRIDGE", default_value = "docker0")]
     pub(super) bridge: Ifname,
-    /// Take it off again
+    /// Detach it
     #[arg(long)]
     pub(super) undo: bool,
 }
 
-/// Print which kind of bridge containers are on
+/// Arguments of `expose`.
 #[derive(Debug, Clone, Args)]
-#[command(hide = true)]
-pub struct BridgeTypeArgs;
+#[command(disable_help_flag = true)]
+pub struct ExposeArgs {
+    /// Addresses wanted [default: net:default]
+    #[arg(value_name = "ADDR", value_delimiter = ',', value_parser = address_spec)]
+    pub addresses: Vec<AddressSpec>,
+    /// DNS name of the host
+    #[arg(short, short_alias = 'h', long, value_name = "NAME")]
+    pub name: Option<String>,
+    /// Do not masquerade traffic to and from the outside
+    #[arg(long)]
+    pub without_masquerade: bool,
+    /// Print help
+    #[arg(long, action = ArgAction::Help)]
+    help: Option<bool>,
+}
+
+/// Arguments of `hide`.
+#[derive(Debug, Clone, Args)]
+pub struct HideArgs {
+    /// Addresses to free [default: net:default]
+    #[arg(value_name = "ADDR", value_delimiter = ',', value_parser = address_spec)]
+    pub(super) addresses: Vec<AddressSpec>,
+}
 
 /// An operand of `attach` and `detach`.
 ///
@@ -147,18 +197,36 @@ impl FromStr for AddressOrTarget {
 }
 
 /// Reads an address; `NET:default` means the same.
-pub(super) fn address_spec(text: &str) -> Result<AddressSpec, ParseAddressError> {
+fn address_spec(text: &str) -> Result<AddressSpec, ParseAddressError> {
     text.to_lowercase().parse()
 }
 
 /// Addresses on one line, without their prefix lengths, as scripts expect them.
-pub(super) fn show_addresses(caller: &mut Caller, addresses: Vec<Cidr>) -> Done {
+fn show_addresses(caller: &mut Caller, addresses: Vec<Cidr>) -> Done {
     let line = joined(addresses.iter().map(|cidr| cidr.addr()), " ");
     let line = (!line.is_empty()).then_some(line);
     caller.show(&json!({ "addresses": addresses }), |_| lines(line))
 }
 
 pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> Done {
+    if let Some(bridge) = &args.bridge {
+        return attach_bridge(caller, bridge, false).await;
+    }
+    if args.host {
+        let args = ExposeArgs {
+            addresses: of_host(args.operands)?,
+            name: args.name,
+            without_masquerade: args.without_masquerade,
+            help: None,
+        };
+        return expose(caller, args).await;
+    }
+    // Where no router has run since the boot, none is about to be back.
+    let dir = caller.client.socket().parent();
+    let dir = dir.and_then(|dir| dir.read_dir().ok());
+    if dir.is_some_and(|mut files| files.next().is_some()) {
+        caller.client = caller.client.patient();
+    }
     let options = AttachOptions {
         name: args.name,
         multicast_route: !args.no_multicast_route,
@@ -193,7 +261,7 @@ pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> Done {
         if let Target::Docker(name) = &target {
             if asks_weft(&client, name).await == Some(false) {
                 caller.output.note(&format!(
-            "{name} does not use weft's resolver, so it does not find the network's containers by name: create it with `docker run $(weft dns-args) …`, or after `weft setup docker --dns` and a restart of dockerd"
+            "{name} does not use weft's resolver, so it does not find the network's containers by name: create it with `docker run $(weft env --dns-args) …`, or after `weft setup docker --dns` and a restart of dockerd"
         ));
             }
         }
@@ -201,8 +269,14 @@ pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> Done {
     show_addresses(caller, attached.addresses)
 }
 
-pub(super) async fn run_detach(caller: &mut Caller, given: Vec<AddressOrTarget>) -> Done {
-    let (addresses, target) = operands(given)?;
+pub(super) async fn run_detach(caller: &mut Caller, args: DetachArgs) -> Done {
+    if let Some(bridge) = &args.bridge {
+        return attach_bridge(caller, bridge, true).await;
+    }
+    if args.host {
+        return hide(caller, &of_host(args.operands)?).await;
+    }
+    let (addresses, target) = operands(args.operands)?;
     let taken = detach(&caller.client, &target, &addresses).await?;
     for spec in &addresses {
         let is_it =
@@ -221,6 +295,48 @@ pub(super) async fn run_detach(caller: &mut Caller, given: Vec<AddressOrTarget>)
             .note(&format!("{target} is not on the network"));
     }
     show_addresses(caller, taken)
+}
+
+/// Gives the host addresses on the network.
+pub(super) async fn expose(caller: &mut Caller, args: ExposeArgs) -> Done {
+    let name = args.name.as_deref();
+    let masquerade = if args.without_masquerade {
+        Masquerade::Nobody
+    } else {
+        Masquerade::Everybody
+    };
+    make_ranges(&caller.client, &args.addresses).await?;
+    let client = caller.client.clone();
+    let exposing = expose::expose(&client, &args.addresses, name, masquerade);
+    let id = async || Some(ContainerId::expose());
+    match patiently(caller, id, exposing).await {
+        Ok(exposed) => show_addresses(caller, exposed),
+        Err(error) => Err(with_holder(caller, error, &args.addresses).await),
+    }
+}
+
+/// Takes addresses of the host off the network.
+pub(super) async fn hide(caller: &mut Caller, addresses: &[AddressSpec]) -> Done {
+    let taken = expose::hide(&caller.client, addresses).await?;
+    if taken.is_empty() {
+        let note =
+            "the host has no such address: nothing was taken back; `weft ps` lists those it has";
+        caller.output.note(note);
+    }
+    show_addresses(caller, taken)
+}
+
+/// The operands beside `--host`, which are all addresses.
+fn of_host(operands: Vec<AddressOrTarget>) -> anyhow::Result<Vec<AddressSpec>> {
+    let address = |operand| match operand {
+        AddressOrTarget::Address(address) => Ok(address),
+        AddressOrTarget::Target(target) => {
+            bail!(
+                "--host stands for this host, and takes no container: leave out {target}, or --host"
+            )
+        }
+    };
+    operands.into_iter().map(address).collect()
 }
 
 pub(super) async fn attach_bridge(caller: &mut Caller, bridge: &Ifname, undo: bool) -> Done {
@@ -269,7 +385,7 @@ async fn waits(caller: &mut Caller, id: Option<&ContainerId>) {
         waits.extend(disk.filter(|w| w.starts_with("the state cannot")).cloned());
     }
     let why = if waits.is_empty() {
-        "`weft status ipam` says for what".to_owned()
+        "`weft network ranges` says for what".to_owned()
     } else {
         waits.join("; ")
     };
@@ -279,7 +395,7 @@ async fn waits(caller: &mut Caller, id: Option<&ContainerId>) {
 }
 
 /// Adds the address's current holder, if any, to the error.
-pub(super) async fn with_holder(
+async fn with_holder(
     caller: &Caller,
     error: anyhow::Error,
     asked: &[AddressSpec],
@@ -296,10 +412,6 @@ pub(super) async fn with_holder(
         }
     }
     error
-}
-
-pub(super) fn bridge_type(caller: &mut Caller) -> Done {
-    caller.show(&"bridge", |kind| format!("{kind}\n"))
 }
 
 /// Whether a Docker container uses weft's resolver; none if there is no resolver, or it cannot be determined.
@@ -329,7 +441,7 @@ async fn holder(client: &Client, cidr: Cidr) -> Option<String> {
         return Some(match Target::of_id(id) {
             Some(target) => format!("{target} has it; `weft detach {cidr} {target}` frees it"),
             None if id.as_str() == ContainerId::EXPOSE => {
-                format!("this host has it; `weft hide {cidr}` frees it")
+                format!("this host has it; `weft detach --host {cidr}` frees it")
             }
             None => format!("{id} has it"),
         });
@@ -348,7 +460,7 @@ fn elsewhere(report: &Report, cidr: Cidr) -> Option<String> {
         (None, Some(mac)) => (format!("the container with MAC {}", mac.mac), mac.peer),
         (None, None) => return None,
     };
-    Some(format!("{who} on {} has it", nickname(report, peer)))
+    Some(format!("{who} on {} has it", report.router.host_name(peer)))
 }
 
 /// How long a command waits before it prints why.

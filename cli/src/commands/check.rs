@@ -6,38 +6,43 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::ensure;
 use clap::Args;
 use serde::Serialize;
 use weft_api::report::{Connection, ConnectionState};
 use weft_api::survey::{Host, Silence, Survey};
 
-use crate::caller::{Caller, Done, Missing};
+use crate::caller::{Caller, Done, Missing, verdict};
 use crate::commands::launch::greeting::OPEN;
 use crate::flag_parsers;
-use crate::output::{Paint, count, joined};
+use crate::output::{Paint, count, joined, lines};
 use crate::values::duration;
 
-/// Check all hosts of the network and their connections for problems
+/// Check all hosts and their connections for problems
 ///
-/// Asks every host for its connections to all others, its MTU, clock, names and warnings. Each problem is one
-/// line, with what to do about it; the exit code is 1 if there is any.
+/// Asks every host for its connections, MTU, clock, names and warnings. Prints each problem on one line, with
+/// its remedy. The exit code is 1 if there is any.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
-  weft check                          once, for all hosts
-  weft check --host host2             what concerns host2
+  weft check
+  weft check --host host2             only what concerns host2
   weft check || mail -s weft admin    from cron")]
 pub struct CheckArgs {
     /// Show only what concerns this host
     #[arg(long, value_name = "HOST")]
     pub host: Option<String>,
+    /// Ask no other host: print this host's warnings, except that there is no password
+    #[arg(long, conflicts_with_all = ["host", "every"])]
+    pub local: bool,
     /// Repeat the check at this interval, such as 30s
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub every: Option<Duration>,
 }
 
 pub(super) async fn run(caller: &mut Caller, args: &CheckArgs) -> Done {
+    if args.local {
+        return local(caller).await;
+    }
     loop {
         let mut outcome = survey(caller, args).await?;
         if !outcome.findings.is_empty() {
@@ -51,9 +56,17 @@ pub(super) async fn run(caller: &mut Caller, args: &CheckArgs) -> Done {
         caller.output.show(&outcome, Outcome::text)?;
         match args.every {
             Some(pause) => tokio::time::sleep(pause).await,
-            None => return found(outcome.findings.len()),
+            None => return verdict(outcome.findings.is_empty()),
         }
     }
+}
+
+/// Prints this host's warnings.
+pub(super) async fn local(caller: &mut Caller) -> Done {
+    let mut warnings = caller.client.status().await?.warnings;
+    warnings.retain(|warning| warning != OPEN);
+    caller.show(&warnings, |warnings| lines(warnings))?;
+    verdict(warnings.is_empty())
 }
 
 async fn survey(caller: &Caller, args: &CheckArgs) -> anyhow::Result<Outcome> {
@@ -62,7 +75,7 @@ async fn survey(caller: &Caller, args: &CheckArgs) -> anyhow::Result<Outcome> {
         return Ok(Outcome::new(survey));
     };
     let missing = || {
-        let text = format!("no host is called {host}: `weft status peers` lists all hosts");
+        let text = format!("no host is called {host}: `weft host list` lists all hosts");
         Missing(text).into()
     };
     Outcome::about(survey, host).ok_or_else(missing)
@@ -350,7 +363,7 @@ fn names(hosts: &[Host]) -> Option<Finding> {
         .collect();
     (!others.is_empty()).then(|| Finding {
         hosts: others,
-        problem: "other names are known there than on the other hosts: compare `weft status dns`"
+        problem: "other names are known there than on the other hosts: compare `weft dns list`"
             .to_owned(),
     })
 }
@@ -400,12 +413,6 @@ fn warnings(hosts: &[Host]) -> Vec<Finding> {
 
 /// The tolerated clock skew: slow responses can look like this much skew.
 const MAX_SKEW_MS: i64 = 5000;
-
-/// Fails if problems were found, so that scripts need not read them.
-pub(super) fn found(problems: usize) -> Done {
-    ensure!(problems == 0, "problems found: {problems}");
-    Ok(())
-}
 
 /// A problem counts only if it persists this long.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
@@ -497,7 +504,7 @@ mod tests {
             (
                 |s| s.hosts[1].names = "01".to_owned(),
                 &["host2"],
-                "weft status dns",
+                "weft dns list",
             ),
             (
                 |s| {

@@ -1,12 +1,14 @@
-//! `weft dns-add`, `dns-remove`, `dns-lookup` and `dns-args`: names.
+//! `weft dns`: names.
 
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use clap::{ArgAction, Args};
+use anyhow::Context;
+use clap::{ArgAction, Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 use weft_api::CallError;
+use weft_api::project::Claim;
 use weft_api::types::Network;
 use weft_engines::attach::names::{self, NameArgs};
 use weft_engines::docker::setup::domains_of_host;
@@ -15,55 +17,51 @@ use weft_engines::{ParseTargetError, Target};
 use crate::caller::{Caller, Done};
 use crate::commands::attach::name_once;
 use crate::output::lines;
+use crate::table::Table;
 use crate::weave_name;
 
-/// Give a container or an address a name
-///
-/// With a container: its addresses [default: all it holds] and its name [default: what Docker calls
-/// it]. Without: addresses outside the network, and --name.
+/// List, look up, add and remove names
 #[derive(Debug, Clone, Args)]
-#[command(disable_help_flag = true)]
 #[command(after_help = "\
 Examples:
-  weft dns-add db -h postgres         another name for a container
-  weft dns-add 192.0.2.7 -h printer   a name for something outside")]
-pub struct DnsAddArgs {
-    #[command(flatten)]
-    pub(super) names: DnsNameArgs,
+  weft dns add db --name postgres         another name for a container
+  weft dns add 192.0.2.7 --name printer   a name for something outside the network")]
+pub struct DnsArgs {
+    /// None stands for `weft status dns`.
+    #[command(subcommand)]
+    pub(super) what: Option<DnsCommand>,
 }
 
-/// Remove names from a container or an address
-///
-/// Removes all names that match; without --name, every name of the container or address.
-#[derive(Debug, Clone, Args)]
-#[command(disable_help_flag = true)]
-#[command(after_help = "\
-Example:
-  weft dns-remove 192.0.2.7 -h printer")]
-pub struct DnsRemoveArgs {
-    #[command(flatten)]
-    pub(super) names: DnsNameArgs,
+/// What is done with names.
+#[derive(Debug, Clone, Subcommand)]
+pub(super) enum DnsCommand {
+    /// List the names of all containers and services
+    #[command(visible_alias = "ls")]
+    List,
+    /// Print the addresses of a name; the exit code is 4 if there are none
+    Lookup(LookupArgs),
+    /// Add a name for a container or an address
+    ///
+    /// For a container, the defaults are all its addresses and its name in Docker.
+    Add(DnsNameArgs),
+    /// Remove names of a container or an address; without --name, all of them
+    #[command(visible_alias = "rm", alias = "delete")]
+    Remove(DnsNameArgs),
 }
 
-/// Print the addresses of a name, one a line; exit code 4 if there are none
+/// Arguments of `dns lookup`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = "\
-Example:
-  weft dns-lookup db")]
-pub struct DnsLookupArgs {
+pub struct LookupArgs {
     /// The name, with or without the domain
     #[arg(value_name = "NAME")]
-    pub(super) name: String,
+    name: String,
 }
 
-/// Print the options that let `docker run` use weft's names: --dns and --dns-search
+/// Arguments of `dns-args`.
 #[derive(Debug, Clone, Args)]
 #[command(disable_help_flag = true)]
-#[command(after_help = "\
-Example:
-  docker run $(weft dns-args) IMAGE")]
-pub struct DnsArgsArgs {
-    /// What `docker run` is given, as scripts for Weave Net say; it changes nothing
+pub struct DockerArgs {
+    /// The arguments of `docker run`, which scripts for Weave Net pass; they change nothing
     #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
     pub docker: Vec<String>,
     /// Print help
@@ -71,21 +69,22 @@ pub struct DnsArgsArgs {
     help: Option<bool>,
 }
 
-/// Arguments of `dns-add` and `dns-remove`.
+/// Arguments of `dns add` and `dns remove`.
 #[derive(Debug, Clone, Args)]
-pub(super) struct DnsNameArgs {
-    /// IP addresses, then the container: Docker name or id, pid:N, netns:NAME or netns:/PATH
-    #[arg(value_name = "IP|TARGET", required = true)]
-    pub operands: Vec<IpOrTarget>,
+#[command(disable_help_flag = true)]
+pub struct DnsNameArgs {
+    /// IP addresses, a container, or both: Docker name or id, pid:N, netns:NAME or netns:/PATH
+    #[arg(value_name = "IP|CONTAINER", required = true)]
+    pub(super) operands: Vec<IpOrTarget>,
     /// The name, with or without the domain
-    #[arg(short, short_alias = 'h', long, value_name = "FQDN")]
+    #[arg(short, short_alias = 'h', long, value_name = "NAME")]
     pub name: Option<String>,
     /// Print help
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
 }
 
-/// An operand of `dns-add` and `dns-remove`.
+/// An operand of `dns add` and `dns remove`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum IpOrTarget {
     /// An address.
@@ -105,13 +104,67 @@ impl FromStr for IpOrTarget {
     }
 }
 
-pub(super) async fn add(caller: &mut Caller, args: DnsAddArgs) -> Done {
-    names::add(&caller.client, &name_args(args.names)?).await?;
+pub(super) async fn run(caller: &mut Caller, what: DnsCommand) -> Done {
+    match what {
+        DnsCommand::List => list(caller).await,
+        DnsCommand::Lookup(args) => lookup(caller, &args).await,
+        DnsCommand::Add(args) => add(caller, args).await,
+        DnsCommand::Remove(args) => remove(caller, args).await,
+    }
+}
+
+async fn list(caller: &mut Caller) -> Done {
+    /// One address of a name.
+    #[derive(Serialize)]
+    struct Record {
+        name: String,
+        address: IpAddr,
+        /// None for a service.
+        host: Option<String>,
+    }
+    let report = caller.client.status().await?;
+    let dns = report.dns.as_ref();
+    let dns = dns.context("DNS is switched off on this router (--no-dns)")?;
+    let domain = format!(".{}", dns.domain);
+    let entries = dns.entries.iter();
+    let entries = entries.filter(|entry| Claim::parse(&entry.name, &dns.domain).is_none());
+    let mut records: Vec<Record> = entries
+        .map(|entry| Record {
+            name: entry.name.trim_end_matches(&domain).to_owned(),
+            address: entry.address,
+            host: Some(report.router.host_name(entry.origin)),
+        })
+        .collect();
+    for status in caller.client.service_statuses().await?.services {
+        let service = status.info.service;
+        // A service's name hides that of containers.
+        records.retain(|record| record.name != service.name);
+        records.extend(service.addresses.iter().map(|cidr| Record {
+            name: service.name.clone(),
+            address: cidr.addr(),
+            host: None,
+        }));
+    }
+    records.sort_by(|a, b| (&a.name, a.address).cmp(&(&b.name, b.address)));
+    let row = |record: &Record| {
+        let host = record.host.as_deref().unwrap_or("(service)");
+        vec![
+            record.name.clone(),
+            record.address.to_string(),
+            host.to_owned(),
+        ]
+    };
+    let table = Table::new(&["NAME", "ADDRESS", "HOST"], records.iter().map(row));
+    caller.list(&records, &table)
+}
+
+pub(super) async fn add(caller: &mut Caller, args: DnsNameArgs) -> Done {
+    names::add(&caller.client, &name_args(args)?).await?;
     Ok(())
 }
 
-pub(super) async fn remove(caller: &mut Caller, args: DnsRemoveArgs) -> Done {
-    if names::remove(&caller.client, &name_args(args.names)?).await? == 0 {
+pub(super) async fn remove(caller: &mut Caller, args: DnsNameArgs) -> Done {
+    if names::remove(&caller.client, &name_args(args)?).await? == 0 {
         caller
             .output
             .note("there is no such name: nothing was removed");
@@ -124,7 +177,7 @@ pub(super) async fn docker_args(caller: &mut Caller) -> Done {
     caller.show(&options, DnsOptions::flags)
 }
 
-pub(super) async fn lookup(caller: &mut Caller, name: &str) -> Done {
+pub(super) async fn lookup(caller: &mut Caller, LookupArgs { name }: &LookupArgs) -> Done {
     let addresses = match caller.client.lookup(name).await {
         // In Weave Net an unknown name is not an error.
         Err(CallError::Refused { .. }) if weave_name::is_called() => Vec::new(),

@@ -13,36 +13,34 @@ use weft_api::routes;
 use weft_engines::docker::proxy::{Daemon, socket_beside};
 use weft_engines::docker_client::{DockerError, socket};
 
+use super::dns;
 use crate::caller::{Caller, Done};
 use crate::weave::ProxyFlags;
 use crate::weave_name;
 
-/// Make `docker run` put containers on the network: `eval $(weft env)`
+/// Make `docker run` in this shell use the network
 ///
-/// Prints shell variables that send Docker's commands through weft's proxy. Everything else
-/// works as before; -e WEFT_CIDR=none keeps a container off the network.
+/// Prints shell variables that send Docker commands through weft's proxy. With -e WEFT_CIDR=none a container stays off
+/// the network.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
-  eval $(weft env)             from here on `docker run` puts containers on the network
-  eval $(weft env --restore)   and from here on it does not")]
+  eval $(weft env)             from here on, `docker run` puts containers on the network
+  eval $(weft env --restore)   and from here on it does not
+  docker run --net weft $(weft env --dns-args) IMAGE")]
 pub struct EnvArgs {
-    /// Print what takes it back: `eval $(weft env --restore)`
+    /// Print the commands that undo it
     #[arg(long)]
-    pub(super) restore: bool,
+    restore: bool,
+    /// Print the options of `docker run` that make a container use weft's resolver
+    #[arg(long, conflicts_with = "restore")]
+    dns_args: bool,
 }
 
-/// Print the option that sends a `docker` command through weft's proxy: `docker $(weft config) run`
-#[derive(Debug, Clone, Args)]
-#[command(hide = true)]
-pub struct ConfigArgs;
-
-/// Print the address of Docker's bridge
-#[derive(Debug, Clone, Args)]
-#[command(hide = true)]
-pub struct DockerBridgeIpArgs;
-
-pub(super) async fn run(caller: &mut Caller, restore: bool) -> Done {
+pub(super) async fn run(caller: &mut Caller, &EnvArgs { restore, dns_args }: &EnvArgs) -> Done {
+    if dns_args {
+        return dns::docker_args(caller).await;
+    }
     let env = match env(caller.client.socket(), restore).await {
         Ok(env) => env,
         Err(error) => {

@@ -12,35 +12,37 @@ use crate::caller::{Caller, Done};
 use crate::commands::missed::Missed;
 use crate::flag_parsers::Ifname;
 use crate::labels::{label, labels};
-use crate::output::{count, joined, table_with_trouble};
+use crate::output::{count, joined};
 use crate::status::span;
+use crate::table::Table;
 use crate::values::address;
 
-/// Give containers one fixed source address outside the network, or routes to other subnets
+/// Route containers to other subnets, or out by a fixed address
 ///
 /// One host carries a gateway; when it fails, the next one takes over within seconds.
 #[derive(Debug, Clone, Subcommand)]
 #[command(after_help = "\
 Examples:
-  weft gateway add out --address 192.0.2.7 --for egress=fixed   these containers leave by 192.0.2.7, from any host
-  weft gateway add office --to 10.9.0.0/16 --host host1,host2   all containers reach the office by way of host1, else host2
-  weft gateway list                                             who carries them, and what is wrong")]
+  weft gateway add out --address 192.0.2.7 --label egress=fixed   these leave from 192.0.2.7
+  weft gateway add office --to 10.9.0.0/16 --host host1,host2     all reach the office via host1")]
 pub enum GatewayCommand {
-    /// Add a gateway, or replace the one of the same name
-    ///
-    /// Waits up to 6 seconds until a host carries it.
-    Add(AddGatewayArgs),
-    /// List all gateways: where they lead, which host carries them, how many containers use them
+    /// List all gateways, and what is wrong with them
+    #[command(visible_alias = "ls")]
     List,
-    /// Print all about a gateway as JSON
+    /// Print a gateway as JSON
     Show {
-        /// Its name
+        /// Name of the gateway
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Remove gateways; containers use their other routes again
+    /// Add or replace a gateway
+    ///
+    /// Waits up to 6 seconds until a host carries it.
+    Add(AddGatewayArgs),
+    /// Remove gateways
+    #[command(visible_alias = "rm", alias = "delete")]
     Remove {
-        /// Their names
+        /// Names of the gateways
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
     },
@@ -52,23 +54,22 @@ pub struct AddGatewayArgs {
     /// Name of the gateway
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// Subnet that it leads to; can be repeated [default: everywhere, by the family of its other addresses]
+    /// Destination subnet; repeatable [default: everywhere]
     #[arg(long, value_name = "SUBNET", value_delimiter = ',')]
     pub to: Vec<Cidr>,
-    /// Source address of connections; no host may have it [default: that of the host that carries the gateway]
+    /// Source address of connections, which no host may have [default: the active host's]
     #[arg(long, value_name = "IP", value_parser = address)]
     pub address: Option<IpAddr>,
-    /// Interface that gets this address [default: the one in its subnet]; without one, the only interface to leave by
+    /// Interface for --address, or else the only one to leave by [default: the one in its subnet]
     #[arg(long, value_name = "NAME")]
     pub interface: Option<Ifname>,
-    /// Host that may carry it, the preferred one first; can be repeated [default: any host in the subnet of --address]
+    /// Host that may carry it; repeatable, in order of preference [default: any in the subnet of --address]
     #[arg(long = "host", value_name = "HOST", value_delimiter = ',')]
     pub hosts: Vec<String>,
-    /// Label of the containers that use it, or `all`; can be repeated, and a container needs all of them [default: all,
-    /// unless it leads everywhere]
-    #[arg(long = "for", value_name = "KEY=VALUE", value_parser = users)]
+    /// Label that selects the containers that use it, or `all`; repeatable, and all must match [default with --to: all]
+    #[arg(long = "label", alias = "for", value_name = "KEY=VALUE", value_parser = users)]
     pub users: Vec<Users>,
-    /// Its address in the network, such as 10.32.0.9/12 [default: a free one]
+    /// Address of the gateway in the network, such as 10.32.0.9/12 [default: a free one]
     #[arg(long, value_name = "CIDR")]
     pub inner: Option<Cidr>,
 }
@@ -101,12 +102,10 @@ pub(super) async fn run(caller: &mut Caller, what: GatewayCommand) -> Done {
                 caller.output.note(&note);
             }
             Missed::note(caller, "gateways").await;
-            caller.show(&[added], |added| list(added))
+            let added = [added];
+            caller.list(&added, &table(&added))
         }
-        GatewayCommand::List => {
-            let found = caller.client.gateways().await?;
-            caller.show(&found.gateways, |all| list(all))
-        }
+        GatewayCommand::List => list(caller).await,
         GatewayCommand::Show { name } => {
             let all = caller.client.gateways().await?.gateways;
             let found = all
@@ -142,7 +141,7 @@ fn gateway(mut args: AddGatewayArgs) -> anyhow::Result<Gateway> {
     let leads_everywhere = args.to.iter().any(|to| to.prefix() == 0);
     if args.users.is_empty() && leads_everywhere {
         bail!(
-            "say which containers leave by this gateway: --for KEY=VALUE for those with a label, or --for all"
+            "say which containers leave by this gateway: --label KEY=VALUE for those with a label, or --label all"
         );
     }
     let users = args.users.into_iter().filter_map(|users| match users {
@@ -160,8 +159,14 @@ fn gateway(mut args: AddGatewayArgs) -> anyhow::Result<Gateway> {
     })
 }
 
-fn list(gateways: &[GatewayInfo]) -> String {
-    table_with_trouble(gateways, row, |info| &info.trouble)
+pub(super) async fn list(caller: &mut Caller) -> Done {
+    let gateways = caller.client.gateways().await?.gateways;
+    caller.list(&gateways, &table(&gateways))
+}
+
+fn table(gateways: &[GatewayInfo]) -> Table {
+    let rows = gateways.iter().map(|one| (row(one), one.trouble.clone()));
+    Table::with_notes(&["NAME", "ROUTE", "STATE", "USERS"], rows)
 }
 
 fn row(info: &GatewayInfo) -> Vec<String> {
@@ -197,7 +202,7 @@ mod tests {
         }]);
         let infos: Vec<GatewayInfo> = serde_json::from_value(info).unwrap();
         assert_eq!(
-            list(&infos),
+            table(&infos).text(false),
             "out  to 0.0.0.0/0 as 192.0.2.7  carried by no host  1 container\n  no host carries it\n"
         );
     }

@@ -12,19 +12,19 @@ use crate::caller::{Caller, Done};
 use crate::commands::launch::read_password;
 use crate::commands::missed::Missed;
 use crate::output::lines;
+use crate::table::Table;
 
-/// Print a fresh password of 128 bits, or replace the network's
+/// Generate, add and remove the network's passwords
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
-To replace the password of a network that runs:
+To replace the password of a running network:
   weft password add          on any host; note what it prints
-  weft password list         until all hosts know it
-  then put it where each host reads its password from, such as /etc/default/weft
+  weft password list         until all hosts accept it
+  put it where each host reads its password from, such as /etc/default/weft
   weft password remove ID    the old one
 
-Examples:
-  weft password > /etc/weft/password   a new one, for --password-file on all hosts
-  weft password add                    a second password, while hosts switch to it")]
+Example:
+  weft password new > /etc/weft/password   for --password-file on all hosts")]
 pub struct PasswordArgs {
     /// What to do with the network's passwords.
     #[command(subcommand)]
@@ -34,22 +34,26 @@ pub struct PasswordArgs {
 /// How the network's password is replaced.
 #[derive(Debug, Clone, Subcommand)]
 pub enum PasswordCommand {
-    /// Have another password let hosts in, and print it if it is a new one
+    /// Print a random password of 128 bits, and change nothing
+    New,
+    /// List the ids of the valid passwords
+    #[command(visible_alias = "ls")]
+    List,
+    /// Add a second password, and print it if it was generated
     ///
-    /// All hosts accept both from then on. Connections stay as they are.
+    /// All hosts accept both from then on. Connections stay up.
     Add {
-        /// Read it from the first line of this file [default: make one]
+        /// Read it from the first line of this file [default: generate one]
         #[arg(long, value_name = "FILE")]
         password_file: Option<PathBuf>,
     },
-    /// List the passwords that let hosts in, by their ids
-    List,
-    /// Have a password let nobody in any more
+    /// Remove a password
+    #[command(visible_alias = "rm", alias = "delete")]
     Remove {
-        /// What `weft password list` calls it
+        /// Its id in `weft password list`
         #[arg(value_name = "ID")]
         id: String,
-        /// Leave hosts out that know no other password
+        /// Even if that shuts out hosts that know no other
         #[arg(long)]
         force: bool,
     },
@@ -67,10 +71,8 @@ pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
         /// Only if this command generated it.
         password: Option<String>,
     }
-    let Some(what) = args.what else {
-        return generate(caller);
-    };
-    match what {
+    match args.what.unwrap_or(PasswordCommand::New) {
+        PasswordCommand::New => generate(caller),
         PasswordCommand::Add { password_file } => {
             let (password, made) = given_or(password_file.as_deref(), fresh_password)?;
             let request = AddPassword { password };
@@ -100,9 +102,15 @@ pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
             let line = |password: &PasswordInfo| {
                 let (id, known) = (&password.id, password.hosts);
                 let why = if known < hosts { why.as_str() } else { "" };
-                format!("{id} accepted by {known} of {hosts} hosts{why}")
+                vec![format!("{id} accepted by {known} of {hosts} hosts{why}")]
             };
-            caller.show(&passwords, |all| lines(all.passwords.iter().map(line)))
+            let all = &passwords.passwords;
+            let oldest = all.iter().min_by_key(|password| password.since);
+            if let Some(oldest) = oldest.filter(|_| all.len() > 1) {
+                caller.output.note(&format!("{} is the oldest", oldest.id));
+            }
+            let table = Table::new(&["ID       STATE"], all.iter().map(line));
+            caller.list(&passwords, &table)
         }
         PasswordCommand::Remove { id, force } => {
             let consequence =

@@ -28,17 +28,10 @@ use weft_wire::frame::ETHERNET_HEADER;
 use weft_wire::{Frame, MacAddr, PeerName, unicast_poll};
 
 use crate::caller::{Caller, Done, Missing};
-use crate::output::lines;
+use crate::output::{lines, ms};
 
-/// Check whether a container or a host answers, and show the path to it
-///
-/// If it does not answer, shows the step that fails: name, address, host, path or container.
+/// Arguments of `ping`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = "\
-Examples:
-  weft ping web          a container, by its name
-  weft ping 10.32.0.5    a container, by its address
-  weft ping host2        a host")]
 pub struct PingArgs {
     /// Name or address of a container, or name of a host
     #[arg(value_name = "NAME")]
@@ -122,7 +115,7 @@ pub(crate) fn nobody(address: IpAddr) -> String {
 /// The error for an unknown name.
 pub(crate) fn unknown(name: &str) -> anyhow::Error {
     let text = format!(
-        "no container and no host is called {name}: `weft status dns` lists all names, `weft status peers` all hosts"
+        "no container and no host is called {name}: `weft dns list` lists all names, `weft host list` all hosts"
     );
     Missing(text).into()
 }
@@ -263,7 +256,7 @@ fn way(report: &Report, peer: PeerName, host: &str, reach: Reach) -> anyhow::Res
     let (route, next_hop) = match reach {
         Reach::Us => return Ok("on this host".to_owned()),
         Reach::Direct => ("direct".to_owned(), peer),
-        Reach::Via(via) => (format!("by way of {}", nickname(report, via)), via),
+        Reach::Via(via) => (format!("by way of {}", report.router.host_name(via)), via),
         Reach::Unreachable => {
             let why = links(peer)
                 .map(|c| c.info.as_str())
@@ -277,16 +270,6 @@ fn way(report: &Report, peer: PeerName, host: &str, reach: Reach) -> anyhow::Res
         .map(describe)
         .unwrap_or_default();
     Ok(format!("{route}, {link}"))
-}
-
-/// A peer's nickname, or its name if it is not known.
-pub(crate) fn nickname(report: &Report, name: PeerName) -> String {
-    report
-        .router
-        .peers
-        .iter()
-        .find(|peer| peer.name == name)
-        .map_or_else(|| name.to_string(), |peer| peer.nickname.clone())
 }
 
 fn describe(link: &Connection) -> String {
@@ -358,10 +341,6 @@ impl Poller {
 
 pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
-}
-
-pub(crate) fn ms(micros: u64) -> String {
-    format!("{}.{:03} ms", micros / 1000, micros % 1000)
 }
 
 const NO_BRIDGE: &str = "cannot send from this host's bridge";

@@ -10,7 +10,7 @@ use crate::caller::{Caller, Done};
 use crate::output::{joined, lines};
 use crate::weave_name;
 
-/// List what is on the network on this host: name, MAC, addresses
+/// List containers with their addresses
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:

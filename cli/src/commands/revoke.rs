@@ -18,23 +18,23 @@ use crate::commands::missed::Missed;
 use crate::commands::password::{fresh_revocation_password, given_or, is_of_revocation};
 use crate::output::lines;
 
-/// Shut hosts out for good, though they know the password
+/// Ban compromised hosts, and change the password on all others
 ///
-/// All other hosts within reach get a new password at once, and keep their connections; it is printed. The hosts that
-/// are shut out cannot come back without it, under whatever name, and their addresses are taken over. Hosts that are
-/// away meanwhile must be launched with the new password.
+/// All other reachable hosts get a new password at once and keep their connections; it is printed. The banned
+/// hosts cannot come back without it, and their addresses are taken over. Hosts that are down meanwhile must be
+/// launched with the new password.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Example:
-  weft revoke host3   host3 was broken into; the others get the password that is printed")]
+  weft host revoke host3")]
 pub struct RevokeArgs {
-    /// Names or nicknames of hosts; see `weft status peers`
+    /// Names or ids of hosts
     #[arg(value_name = "HOST", required = true)]
     pub hosts: Vec<String>,
-    /// Read the new password from the first line of this file [default: make one]
+    /// Read the new password from the first line of this file [default: generate one]
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// Also shut out hosts that cannot be given the new password
+    /// Even if that shuts out hosts that cannot be given the new password
     #[arg(long)]
     pub force: bool,
 }
@@ -87,7 +87,7 @@ pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> Done {
         .unwrap_or_else(|| caller.output.json(&outcome))
         .context("the hosts have a new password: make another one with `weft password add`")?;
     finished.context(
-        "interrupted: the hosts are shut out, but their addresses stay theirs for a day unless you run `weft rmpeer HOST` for each",
+        "interrupted: the hosts are shut out, but their addresses stay theirs for a day unless you run `weft host remove HOST` for each",
     )
 }
 
@@ -106,14 +106,14 @@ async fn finish_revocation(
         format!("the {all} hosts that stay have the new password, {id}")
     } else {
         format!(
-            "{hosts} of {all} hosts have the new password, {id}; launch the others with it: `weft status peers` shows who is missing"
+            "{hosts} of {all} hosts have the new password, {id}; launch the others with it: `weft host list` shows who is missing"
         )
     });
     for host in gone {
         match take_over(&caller.client, host, deadline).await {
             Ok(taken) => outcome.addresses += taken.addresses,
             Err(error) => caller.output.note(&format!(
-                "the addresses of {host} are not free yet ({error}): run `weft rmpeer {host}` later"
+                "the addresses of {host} are not free yet ({error}): run `weft host remove {host}` later"
             )),
         }
     }

@@ -8,37 +8,44 @@ use weft_api::Cidr;
 use weft_api::service::{DRAINED, Definition, Port, Publication, Service, ServiceStatus};
 use weft_engines::attach::health::set_health;
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, Done, Missing};
 use crate::commands::missed::Missed;
 use crate::labels::{label, labels};
-use crate::output::{count, joined, table_with_trouble};
+use crate::output::{count, joined};
+use crate::table::Table;
 
-/// Give all containers with a label one name and one address, on all hosts
+/// Balance one name and address over several containers
 ///
-/// Each connection goes to one of them, chosen at random in the client's kernel. It sees the client's address.
-/// Containers can also declare their service, by the labels weft.service=NAME and weft.service.ports=PORTS.
+/// Each connection goes to one healthy backend, chosen at random in the client's kernel. Containers can also declare
+/// their service with the labels weft.service=NAME and weft.service.ports=PORTS.
 #[derive(Debug, Clone, Subcommand)]
 #[command(after_help = "\
 Examples:
-  weft service add web --port 80:8080 --label app=web   http://web is port 8080 of one of them
-  weft service add dns --port 53/udp --label app=dns
-  weft service add web --port 80 --label app=web --publish 8080:80   and port 8080 of every host
-  weft service drain web1                               no new connections for this container
-  weft service list                                     who serves, and what is wrong")]
+  weft service add web --port 80:8080 --label app=web   http://web leads to port 8080 of a backend
+  weft service add web --port 80 --label app=web --publish 8080:80   and so does HOST:8080
+  weft service drain web1")]
 pub enum ServiceCommand {
-    /// Add a service, or replace the one of the same name
-    Add(AddServiceArgs),
-    /// List all services: their addresses, ports and labels, and how many containers serve
+    /// List all services, and what is wrong with them
+    #[command(visible_alias = "ls")]
     List,
-    /// Remove services; their names and addresses are free again
+    /// Show a service and its backends
+    Show {
+        /// Name of the service
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Add or replace a service
+    Add(AddServiceArgs),
+    /// Remove services
+    #[command(visible_alias = "rm", alias = "delete")]
     Remove {
-        /// Their names
+        /// Names of the services
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
     },
-    /// Give a container of this host no new connections; returns when all hosts have followed
+    /// Send no new connections to a container of this host; returns once all hosts comply
     Drain {
-        /// A Docker name or id, pid:N, netns:NAME, or its name or address in the network
+        /// Any of its names, its address, or as for `weft attach`
         container: String,
     },
     /// Undo `drain`
@@ -54,25 +61,25 @@ pub struct AddServiceArgs {
     /// Name of the service; containers find it as NAME.weft.local
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// Port of the service, and the one its containers listen on if that is another; can be repeated
+    /// Port of the service, and of the backends if that differs; repeatable
     #[arg(long = "port", value_name = "PORT[:TARGET][/udp]", required = true)]
     pub ports: Vec<Port>,
-    /// Label of the containers that serve; can be repeated, and a container needs all of them
+    /// Label that selects the backends; repeatable, and all must match
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label, required = true)]
     pub labels: Vec<(String, String)>,
-    /// Its address in the network, such as 10.32.0.9/12, or net:SUBNET for a free one there; one of each family at most [default: free ones]
+    /// Address of the service, or net:SUBNET; at most one per family [default: a free one]
     #[arg(long = "address", value_name = "CIDR", value_parser = address)]
     pub addresses: Vec<Cidr>,
-    /// Port at which clients outside the network reach the hosts, and the service's port if that is another; can be repeated
+    /// Port on the hosts for clients outside the network, and the service's port if that differs; repeatable
     #[arg(long, value_name = "OUTER[:PORT][/udp]")]
     pub publish: Vec<Port>,
-    /// Host that publishes; can be repeated, with --publish-address in order of preference [default: all]
+    /// Host that publishes; repeatable, in order of preference [default: all]
     #[arg(long, value_name = "HOST", value_delimiter = ',', requires = "publish")]
     pub publish_host: Vec<String>,
-    /// Publish on this free address of the hosts' LAN, which one of them has at a time, and not on their own
+    /// Publish on this floating address of the hosts' LAN, instead of their own
     #[arg(long, value_name = "IP", requires = "publish")]
     pub publish_address: Option<IpAddr>,
-    /// Interface for that address [default: the one in its subnet]
+    /// Interface for the floating address [default: the one in its subnet]
     #[arg(long, value_name = "NAME", requires = "publish_address")]
     pub publish_interface: Option<String>,
 }
@@ -104,12 +111,11 @@ pub(super) async fn run(caller: &mut Caller, what: ServiceCommand) -> Done {
                 .define_service(&Definition { service, publish })
                 .await?;
             Missed::note(caller, "services").await;
-            caller.show(&[added], |added| list(added))
+            let added = [added];
+            caller.list(&added, &table(&added))
         }
-        ServiceCommand::List => {
-            let found = caller.client.service_statuses().await?;
-            caller.show(&found.services, |all| list(all))
-        }
+        ServiceCommand::List => list(caller).await,
+        ServiceCommand::Show { name } => show(caller, &name).await,
         ServiceCommand::Remove { names } => {
             for name in names {
                 caller.client.remove_service(&name).await?;
@@ -138,8 +144,26 @@ async fn drain(caller: &mut Caller, container: &str, health: Option<&str>) -> Do
     Ok(())
 }
 
-fn list(services: &[ServiceStatus]) -> String {
-    table_with_trouble(services, row, |status| &status.info.trouble)
+pub(super) async fn list(caller: &mut Caller) -> Done {
+    let services = caller.client.service_statuses().await?.services;
+    caller.list(&services, &table(&services))
+}
+
+async fn show(caller: &mut Caller, name: &str) -> Done {
+    let all = caller.client.service_statuses().await?.services;
+    let found = all.into_iter().find(|one| one.info.service.name == name);
+    let missing =
+        format!("there is no service {name}: `weft service list` lists the existing ones");
+    Ok(caller.output.json(&found.ok_or(Missing(missing))?)?)
+}
+
+fn table(services: &[ServiceStatus]) -> Table {
+    let headings = &["NAME", "ADDRESS", "PORTS", "SELECTOR", "BACKENDS"];
+    let rows = services.iter();
+    Table::with_notes(
+        headings,
+        rows.map(|one| (row(one), one.info.trouble.clone())),
+    )
 }
 
 fn row(status: &ServiceStatus) -> Vec<String> {
@@ -191,7 +215,7 @@ mod tests {
         }]);
         let infos: Vec<ServiceStatus> = serde_json::from_value(info).unwrap();
         assert_eq!(
-            list(&infos),
+            table(&infos).text(false),
             "web  10.32.0.9 fd57::9  80:8080/tcp  app=web  1 container\n  it is slow\n"
         );
     }

@@ -1,51 +1,73 @@
-//! `weft settings`, `weft set` and `weft log-level`: the settings of the running router.
+//! `weft settings`: the settings of the running router.
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use weft_api::types::{ChangeSetting, Setting};
 
 use crate::caller::{Caller, Done};
 use crate::commands::launch::LogLevel;
-use crate::output::table;
+use crate::table::Table;
 
-/// List the router's settings, and where each comes from
+/// List and change the router's settings
 ///
 /// `/etc/weft/weft.toml` (WEFT_CONFIG) has the long flags of `weft launch` as keys, and `peers`. Flags and
-/// variables win over it. `systemctl reload weft` has the router take over what changed there.
-#[derive(Debug, Clone, Args)]
-#[command(after_help = "\
-Example:
-  weft settings")]
-pub struct SettingsArgs;
-
-/// Change a setting of the running router, until it is reloaded or restarted
+/// variables override it. `weft restart` applies changes to it.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
-  weft set trusted-subnets 10.0.0.0/16   without a restart
-  weft set trusted-subnets               none again")]
+  weft settings set log-level debug
+  weft settings set trusted-subnets 10.0.0.0/16")]
+pub struct SettingsArgs {
+    #[command(subcommand)]
+    what: Option<SettingsCommand>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+enum SettingsCommand {
+    /// List all settings, and where each comes from
+    #[command(visible_alias = "ls")]
+    List,
+    /// Change a setting until the router restarts
+    Set(SetArgs),
+    /// Return a setting to its default until the router restarts
+    #[command(visible_alias = "rm", aliases = ["remove", "delete"])]
+    Unset {
+        /// As for `set`
+        #[arg(value_name = "SETTING")]
+        name: String,
+    },
+}
+
+/// Arguments of `settings set`.
+#[derive(Debug, Clone, Args)]
 pub struct SetArgs {
     /// advertise-address, conn-limit, log-level, peers or trusted-subnets
     #[arg(value_name = "SETTING")]
     name: String,
-    /// As for `weft launch`; without a value the default applies again
+    /// As for `weft launch`
     #[arg(value_name = "VALUE")]
     values: Vec<String>,
 }
 
-/// Change what the running router logs, until it is started anew
+/// Arguments of `log-level`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = "\
-Example:
-  weft log-level debug")]
 pub struct LogLevelArgs {
-    /// Lines of this level and above
+    /// Log lines of this level and above
     #[arg(value_name = "LEVEL")]
     level: LogLevel,
 }
 
-pub(super) async fn list(caller: &mut Caller) -> Done {
-    let found = caller.client.settings().await?;
-    caller.show(&found, |found| text(&found.settings))
+pub(super) async fn run(caller: &mut Caller, args: SettingsArgs) -> Done {
+    match args.what.unwrap_or(SettingsCommand::List) {
+        SettingsCommand::List => {
+            let found = caller.client.settings().await?;
+            caller.list(&found, &table(&found.settings))
+        }
+        SettingsCommand::Set(args) => set(caller, &args).await,
+        SettingsCommand::Unset { name } => {
+            let values = Vec::new();
+            set(caller, &SetArgs { name, values }).await
+        }
+    }
 }
 
 pub(super) async fn set(caller: &mut Caller, args: &SetArgs) -> Done {
@@ -60,10 +82,10 @@ pub(super) async fn log_level(caller: &mut Caller, args: &LogLevelArgs) -> Done 
     Ok(caller.client.set_log_level(args.level.into()).await?)
 }
 
-/// Formats the settings: explicit ones first, then defaults.
-pub(crate) fn text(settings: &[Setting]) -> String {
+/// The settings: explicit ones first, then defaults.
+pub(crate) fn table(settings: &[Setting]) -> Table {
     let (default, set): (Vec<_>, Vec<_>) = settings.iter().partition(|s| s.from == "default");
     let row = |s: &Setting| vec![s.name.clone(), s.value.clone(), s.from.clone()];
-    let rows: Vec<_> = set.into_iter().chain(default).map(row).collect();
-    table(&rows)
+    let rows = set.into_iter().chain(default).map(row);
+    Table::new(&["SETTING", "VALUE", "SOURCE"], rows)
 }

@@ -1,95 +1,44 @@
 //! `weft status`: the state of the router, or one part of it.
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, ValueEnum};
 
+use super::{check, gateway, host, policy, service};
 use crate::caller::{Caller, Done, Missing};
-use crate::commands::check::found;
-use crate::commands::launch::greeting::OPEN;
-use crate::output::lines;
-use crate::status;
-use crate::weave;
-use crate::weave_name;
+use crate::{status, weave, weave_name};
 
-/// Show the router's state
+/// Show this host's state and warnings
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
-Examples:
-  weft status               an overview, with warnings at the end
-  weft status connections   which way leads to each host
-  weft status --check       exit code 1 if there is a warning")]
+Example:
+  weft status   for the whole network, see `weft host list` and `weft check`")]
 pub struct StatusArgs {
-    /// Print only the warnings; the exit code is 1 if there are any
-    ///
-    /// That anybody may join, because there is no password, does not count.
-    #[arg(long, conflicts_with = "part")]
+    /// The same as `weft check --local`
+    #[arg(long, conflicts_with = "part", hide = true)]
     pub check: bool,
-    /// The part to print in detail [default: an overview]
-    #[arg(value_name = "PART")]
+    /// One part, in the format of earlier releases
+    #[arg(value_name = "PART", hide = true)]
     pub part: Option<StatusPart>,
-}
-
-impl From<PartCommand> for StatusPart {
-    fn from(part: PartCommand) -> Self {
-        match part {
-            PartCommand::Peers => Self::Peers,
-            PartCommand::Connections => Self::Connections,
-            PartCommand::Targets => Self::Targets,
-            PartCommand::Macs => Self::Macs,
-            PartCommand::Ipam => Self::Ipam,
-            PartCommand::Networks => Self::Networks,
-            PartCommand::Dns => Self::Dns,
-        }
-    }
 }
 
 /// A part of the status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum StatusPart {
-    /// Peers we were told to connect to
     Targets,
-    /// Connections, and why some are missing
     Connections,
-    /// All peers, with their connections
     Peers,
-    /// Where each MAC is, how that is known, and the addresses it has
     Macs,
-    /// All names
     Dns,
-    /// Who owns how many addresses, and what waits for some
     Ipam,
-    /// The networks there are, and who uses them
     Networks,
-}
-
-/// Parts of the status, by their own names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Subcommand)]
-pub enum PartCommand {
-    /// Show the peers
-    #[command(hide = true)]
-    Peers,
-    /// Show the connections
-    #[command(hide = true)]
-    Connections,
-    /// Show whom the router connects to
-    #[command(hide = true)]
-    Targets,
-    /// Show where each MAC is
-    #[command(hide = true)]
-    Macs,
-    /// Show who owns addresses
-    #[command(hide = true)]
-    Ipam,
-    /// Show the networks
-    #[command(hide = true)]
-    Networks,
-    /// Show all names
-    #[command(hide = true)]
-    Dns,
+    Hosts,
+    Services,
+    Policies,
+    Gateways,
 }
 
 pub(super) async fn run(caller: &mut Caller, args: &StatusArgs) -> Done {
     if args.check {
-        check(caller).await
+        check::local(caller).await
     } else {
         show(caller, args.part).await
     }
@@ -126,16 +75,12 @@ pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done 
         Some(StatusPart::Networks) => {
             output.show(&report.networks, |networks, _| status::networks(networks))
         }
+        Some(StatusPart::Hosts) => return host::list(caller).await,
+        Some(StatusPart::Services) => return service::list(caller).await,
+        Some(StatusPart::Policies) => return policy::list(caller).await,
+        Some(StatusPart::Gateways) => return gateway::list(caller).await,
     };
     Ok(shown?)
-}
-
-/// Prints only the warnings.
-async fn check(caller: &mut Caller) -> Done {
-    let mut warnings = caller.client.status().await?.warnings;
-    warnings.retain(|warning| warning != OPEN);
-    caller.show(&warnings, |warnings| lines(warnings))?;
-    found(warnings.len())
 }
 
 /// The error for a feature that a flag has disabled.

@@ -8,7 +8,9 @@ use weft_api::{CallError, Client};
 
 use crate::caller::{Caller, Done};
 
-/// Stop the router; containers of this host keep talking to each other
+/// Stop the router
+///
+/// Containers of this host still reach each other.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Example:

@@ -10,13 +10,13 @@ use weft_wire::PeerName;
 
 use crate::caller::{Caller, Done};
 
-/// Print a picture of the hosts and their connections
+/// Draw the hosts and their connections
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Example:
-  weft topology --format svg > network.svg")]
+  weft debug topology --format svg > network.svg")]
 pub struct TopologyArgs {
-    /// What is printed
+    /// Output format
     #[arg(long, value_name = "FORMAT", default_value = "dot")]
     format: TopologyFormat,
 }
@@ -33,7 +33,7 @@ pub(super) async fn run(caller: &mut Caller, args: &TopologyArgs) -> Done {
 /// A format for pictures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum TopologyFormat {
-    /// For `dot` and the other programs of Graphviz
+    /// For Graphviz
     Dot,
     /// For browsers
     Svg,

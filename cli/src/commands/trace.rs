@@ -24,34 +24,42 @@ use weft_engines::{Container, Target};
 use weft_linux::attach::inspect;
 use weft_linux::netns::{NetNs, run_in};
 
-use crate::caller::{Caller, Done};
-use crate::commands::check::found;
-use crate::commands::ping::{addresses, addresses_for, container, ms, nobody, unknown};
+use crate::caller::{self, Caller, Done};
+use crate::commands::ping::{self, addresses, addresses_for, container, nobody, unknown};
 use crate::commands::policy::{Destination, bypass, destination, verdict};
+use crate::output::ms;
 use crate::with_causes;
 
-/// Find out, step by step, why a container of this host cannot reach another one
+/// Find out why a container cannot reach a name or a port
 ///
-/// Checks its interface, the policies of both containers, the path between their hosts, and whether the other one
-/// answers. It then connects to a TCP port from FROM's network namespace; for a UDP port only the policies are checked. The exit code is 1
-/// if a step does not pass.
+/// Tries what the container FROM would try, and stops at the first step that fails; the exit code is 1 then. Run it on
+/// the host of FROM. Without FROM, checks the path from this host to a container, service or host.
 #[derive(Debug, Clone, Args)]
+#[command(override_usage = "weft trace [OPTIONS] [FROM] <TO[:PORT[/udp]]>")]
 #[command(after_help = "\
+Arguments:
+  [FROM]  A container of this host: any of its names, its address, or as for `weft attach`
+  <TO>    A name or address, as the container would use it
+
 Examples:
-  weft trace web db:5432    why web does not reach db, step by step")]
+  weft trace web db:5432   why web does not reach db
+  weft trace db            whether this host reaches db, and by which path")]
 pub struct TraceArgs {
-    /// A container of this host: its name on the network, or as `weft attach` takes it
-    #[arg(value_name = "FROM")]
-    pub from: String,
-    /// Name or address of the container that is not reached, with the port if there is one
-    #[arg(value_name = "TO[:PORT[/udp]]", value_parser = destination)]
-    pub to: Destination,
+    /// The container, or else the destination.
+    #[arg(value_name = "TO", hide = true)]
+    pub first: String,
+    /// The destination.
+    #[arg(value_name = "TO[:PORT[/udp]]", value_parser = destination, hide = true)]
+    pub to: Option<Destination>,
 }
 
 pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> Done {
-    let trace = trace(&caller.client, &args.from, &args.to).await?;
+    let Some(to) = &args.to else {
+        return ping::run(caller, &args.first).await;
+    };
+    let trace = trace(&caller.client, &args.first, to).await?;
     caller.show(&trace, Trace::text)?;
-    found(usize::from(!trace.passes()))
+    caller::verdict(trace.passes())
 }
 
 /// What was found out on one host.
@@ -270,7 +278,7 @@ async fn namespace(report: &Report, from: &str) -> anyhow::Result<NetNs> {
         if addresses.is_empty() {
             unknown(from)
         } else {
-            anyhow!("{from} does not run on this host: trace from the host it is on (`weft ping {from}` says which)")
+            anyhow!("{from} does not run on this host: trace from the host it is on (`weft trace {from}` says which)")
         }
     })
 }

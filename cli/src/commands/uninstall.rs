@@ -34,9 +34,9 @@ const SERVICE_FILES: [&str; 3] = [
     "/etc/weft/weft.toml",
 ];
 
-/// Take weft off this host: undo every `weft setup`, reset it, and delete the service
+/// Remove weft from this host
 ///
-/// Refuses while containers depend on weft. Container engines work as before afterwards.
+/// Undoes every `weft setup`, resets the host, and deletes the service. Refuses while containers depend on weft.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Example:

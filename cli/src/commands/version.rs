@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::caller::{Caller, Done};
 use crate::weave_name;
 
-/// Print the version of this program, and of the router if that is another
+/// Print the version, and the router's if it differs
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Example:

@@ -15,7 +15,7 @@ use weft_api::report::{
 };
 use weft_engines::Target;
 use weft_engines::docker::driver::HOLDER_PREFIX;
-use weft_wire::NetworkKey;
+use weft_wire::{NetworkKey, PeerName};
 
 pub(crate) use self::lines::Lines;
 use crate::output::{self, Paint, joined, lines};
@@ -173,7 +173,15 @@ pub(crate) fn owners(ipam: &Ipam, paint: Paint) -> impl Iterator<Item = String> 
 
 /// Each owner's share, then pending requests, then conflicts.
 pub fn addresses(ipam: &Ipam, paint: Paint) -> String {
-    let owners = owners(ipam, paint);
+    let notes = pool_notes(ipam, paint, &|peer, nickname| named(peer, nickname));
+    lines(owners(ipam, paint).chain(notes))
+}
+
+/// Formats a peer, given its name and nickname.
+type Naming<'a> = &'a dyn Fn(&PeerName, &str) -> String;
+
+/// Pending requests, conflicts, electors and takeovers, a line each.
+pub(crate) fn pool_notes(ipam: &Ipam, paint: Paint, named: Naming<'_>) -> Vec<String> {
     let pending = ipam.pending.iter().map(|pending| {
         let label = paint.fair("pending:");
         let who = pending.container.short();
@@ -189,19 +197,16 @@ pub fn addresses(ipam: &Ipam, paint: Paint) -> String {
         let remedy = new_address(&conflict.container, &cidr);
         format!("{label} {who} is cut off, its address {cidr} belongs to a container at {holder}: {remedy}")
     });
-    let electors = electors(ipam, paint).into_iter();
-    let reclaims = ipam.reclaims.iter().map(|gone| reclaim(gone, paint));
-    lines(
-        owners
-            .chain(pending)
-            .chain(conflicts)
-            .chain(electors)
-            .chain(reclaims),
-    )
+    let reclaims = ipam.reclaims.iter();
+    pending
+        .chain(conflicts)
+        .chain(electors(ipam, paint, named))
+        .chain(reclaims.map(|gone| reclaim(gone, paint, named)))
+        .collect()
 }
 
 /// The electors, and whether enough of them have acknowledged what this peer owns.
-fn electors(ipam: &Ipam, paint: Paint) -> Vec<String> {
+fn electors(ipam: &Ipam, paint: Paint, named: Naming<'_>) -> Vec<String> {
     if ipam.electors.is_empty() {
         return Vec::new();
     }
@@ -217,13 +222,13 @@ fn electors(ipam: &Ipam, paint: Paint) -> Vec<String> {
     let mut text = vec![format!("electors: {}", joined(electors, ", "))];
     if ipam.fenced {
         let lack = "no lease: too few electors acknowledged what this peer owns, so it gives out no new \
-                     address (`weft rmpeer` for electors that are gone for good)";
+                     address (`weft host remove` for electors that are gone for good)";
         text.push(paint.fair(lack));
     }
     text
 }
 
-fn reclaim(reclaim: &Reclaim, paint: Paint) -> String {
+fn reclaim(reclaim: &Reclaim, paint: Paint, named: Naming<'_>) -> String {
     let who = named(&reclaim.peer, &reclaim.nickname);
     let label = paint.fair("reclaim:");
     let silent = span(reclaim.silent_s);
@@ -231,7 +236,7 @@ fn reclaim(reclaim: &Reclaim, paint: Paint) -> String {
         (true, 0) => "its addresses are being taken over".to_owned(),
         (true, left) => format!("its addresses are taken over in {}", span(left)),
         (false, _) => {
-            "too few electors are here to take it over: `weft rmpeer` if it is gone for good"
+            "too few electors are here to take it over: `weft host remove` if it is gone for good"
                 .to_owned()
         }
     };
@@ -285,11 +290,11 @@ pub(crate) fn pool_lines(text: &mut Lines, ipam: &Ipam) {
 fn ipam_section(text: &mut Lines, ipam: &Ipam, paint: Paint) {
     pool_lines(text, ipam);
     if !ipam.pending.is_empty() {
-        let pending = format!("{} (see `weft status ipam`)", ipam.pending.len());
+        let pending = format!("{} (see `weft network ranges`)", ipam.pending.len());
         text.line("Pending", paint.fair(&pending));
     }
     if !ipam.conflicts.is_empty() {
-        let conflicts = format!("{} (see `weft status ipam`)", ipam.conflicts.len());
+        let conflicts = format!("{} (see `weft network ranges`)", ipam.conflicts.len());
         text.line("Conflicts", paint.bad(&conflicts));
     }
 }
@@ -459,7 +464,7 @@ fn named(peer: &impl Display, nickname: &str) -> String {
 /// The commands that give a new address to a container that lost its own.
 fn new_address(container: &ContainerId, cidr: &impl Display) -> String {
     if container.as_str() == ContainerId::EXPOSE {
-        return format!("weft hide {cidr}; weft expose");
+        return format!("weft detach --host {cidr}; weft attach --host");
     }
     match Target::of_id(container) {
         Some(target) => format!("weft attach {target}; weft detach {cidr} {target}"),
@@ -541,7 +546,10 @@ mod tests {
     #[test]
     fn whoever_lost_its_address_gets_another_by_a_command() {
         for (container, remedy) in [
-            ("weft:expose", "weft hide 10.32.0.9/12; weft expose"),
+            (
+                "weft:expose",
+                "weft detach --host 10.32.0.9/12; weft attach --host",
+            ),
             (
                 "netns:/run/netns/c1",
                 "weft attach netns:c1; weft detach 10.32.0.9/12 netns:c1",

@@ -113,7 +113,7 @@ async fn allocate(client: &Client, holder: &ContainerId, ipam: &Value) -> anyhow
     let subnet: Option<Cidr> =
         serde_json::from_value(ipam["subnet"].clone()).context("ipam.subnet")?;
     let asked = timeout(ADDRESS_TIMEOUT, client.allocate(holder, subnet)).await;
-    let cidr = asked.context("no address is free: see `weft status ipam`")??;
+    let cidr = asked.context("no address is free: see `weft network ranges`")??;
     let mut ip =
         json!({ "version": if cidr.addr().is_ipv4() { "4" } else { "6" }, "address": cidr });
     if let Some(gateway) = ipam["gateway"].as_str() {

@@ -233,7 +233,7 @@ impl LaunchFlags {
             ),
             (
                 self.no_masq_local,
-                "--no-masq-local is not used: `weft expose --without-masquerade` keeps the addresses of containers",
+                "--no-masq-local is not used: `weft attach --host --without-masquerade` keeps the addresses of containers",
             ),
             (
                 self.plugin_v2 || self.plugin_v2_multicast,

@@ -54,7 +54,7 @@ impl Filter {
 pub enum AddError {
     /// The per-peer limit is reached, so other peers would reject the record too.
     #[error(
-        "{name} is not added: this peer has {limit} names already, and no peer may have more; remove some with `weft dns-remove`"
+        "{name} is not added: this peer has {limit} names already, and no peer may have more; remove some with `weft dns remove`"
     )]
     TooMany {
         /// The name that was to be added.

@@ -512,7 +512,7 @@ impl Peer {
         let support = match self.kernel.trouble(Part::FastDatapath, &Subject::Host) {
             // The kernel does not know which addresses a container must not speak from.
             _ if !self.conflicts().is_empty() => {
-                Err("a container was cut off, see `weft status ipam` there")
+                Err("a container was cut off, see `weft network ranges` there")
             }
             Some(why) => port.and(Err(why)),
             None => port,

@@ -282,7 +282,7 @@ impl Peer {
                 .map(|ingress| self.gateways.own_trouble(&ingress))
                 .min();
             let why = why.unwrap_or(Some(
-                "it waits for an address in the network, see `weft status ipam`",
+                "it waits for an address in the network, see `weft network ranges`",
             ));
             trouble.extend(why.map(|why| format!("this host does not publish it: {why}")));
         }

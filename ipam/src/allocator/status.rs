@@ -492,7 +492,7 @@ impl fmt::Display for WaitsFor {
                     let lacking = quorum - known;
                     write!(
                         f,
-                        ": {lacking} more must be within reach, see 'weft status targets'"
+                        ": {lacking} more must be within reach, see 'weft host list'"
                     )?;
                 }
                 if !from.is_empty() {
@@ -607,7 +607,7 @@ mod tests {
         assert_eq!(
             words(&allocator),
             "waiting for 3 peers to divide the pool: 1 more must be within reach, \
-             see 'weft status targets'; not agreed so far: 02:00:00:00:00:02"
+             see 'weft host list'; not agreed so far: 02:00:00:00:00:02"
         );
         let events = std::iter::from_fn(|| allocator.poll_event());
         let mut ballots = events.filter_map(|event| {
@@ -628,7 +628,7 @@ mod tests {
         allocator.handle_message(name(1), &promise, later).unwrap();
         assert_eq!(
             words(&allocator),
-            "waiting for 3 peers to divide the pool: 1 more must be within reach, see 'weft status targets'"
+            "waiting for 3 peers to divide the pool: 1 more must be within reach, see 'weft host list'"
         );
     }
 

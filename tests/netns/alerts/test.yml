@@ -74,28 +74,28 @@ tests:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations:
               summary: a does not reach 2 hosts
-              description: "`weft check` names them and the remedy; `weft rmpeer` gives back the addresses of one that is gone for good."
+              description: "`weft check` names them and the remedy; `weft host remove` gives back the addresses of one that is gone for good."
       - eval_time: 16m
         alertname: WeftWarnings
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations:
               summary: a has 3 warnings
-              description: "`weft status --check` prints them, each with what to do."
+              description: "`weft check --local` prints them, each with what to do."
       - eval_time: 11m
         alertname: WeftAddressesWaitedFor
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations:
               summary: Containers on a wait for an address
-              description: "`weft status ipam` says what each waits for."
+              description: "`weft network ranges` says what each waits for."
       - eval_time: 5m
         alertname: WeftAddressConflict
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
             exp_annotations:
               summary: Containers on a are cut off, because others have their addresses
-              description: "`weft status ipam` has the commands that give them new ones."
+              description: "`weft network ranges` has the commands that give them new ones."
       - eval_time: 16m
         alertname: WeftOverloaded
         exp_alerts:

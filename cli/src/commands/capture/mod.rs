@@ -20,20 +20,20 @@ use self::frames::{Detail, Frames};
 use crate::caller::{Caller, Done};
 use crate::commands::ping::{PingTarget, find};
 
-/// Write frames of a container, or to and from another host, into a file for Wireshark
+/// Capture the traffic of a container or a host, for Wireshark
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
-  weft capture db -w db.pcapng       what db says and hears, until Ctrl-C
-  weft capture host2 | tshark -r -   what goes to host2 and comes from there, as it does")]
+  weft debug capture db -w db.pcapng       traffic to and from db, until Ctrl-C
+  weft debug capture host2 | tshark -r -   traffic to and from host2, live")]
 pub struct CaptureArgs {
-    /// Whose frames: a container's name or address, or a host that they come from or go to [default: all]
+    /// Capture only traffic to or from this container or host
     #[arg(value_name = "NAME|IP|HOST")]
     pub who: Option<String>,
     /// The file to write [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     pub write: Option<PathBuf>,
-    /// End after so many frames [default: at Ctrl-C]
+    /// Stop after this many packets
     #[arg(short, long, value_name = "N")]
     pub count: Option<u64>,
 }
@@ -52,7 +52,7 @@ pub(super) async fn run(caller: &mut Caller, args: &CaptureArgs) -> Done {
 pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Result<(u64, u64)> {
     if args.write.is_none() && io::stdout().is_terminal() {
         bail!(
-            "a terminal cannot show frames: name a file with -w, or read them with `weft capture | tshark -r -`"
+            "a terminal cannot show frames: name a file with -w, or read them with `weft debug capture | tshark -r -`"
         );
     }
     let report = client.status().await?;
@@ -119,7 +119,7 @@ fn macs(report: &Report, who: Option<&str>) -> anyhow::Result<Option<BTreeSet<Ma
         .collect();
     if macs.is_empty() {
         bail!(
-            "nothing on the network is called {who}: `weft status dns` and `weft peers` have all names"
+            "nothing on the network is called {who}: `weft dns list` and `weft host list` have all names"
         )
     } else {
         Ok(Some(macs))

@@ -17,7 +17,13 @@ pub fn greet(global: &GlobalArgs) {
     // If the router exits meanwhile, the reason is in its log.
     if let Ok(Ok(report)) = block_on(until(&client, ANSWER_TIMEOUT, is_answered)) {
         let mut output = Output::new(global.json);
-        words(&report).iter().for_each(|line| output.note(line));
+        for line in words(&report) {
+            if line.starts_with("weft is up") {
+                output.announce(&line);
+            } else {
+                output.note(&line);
+            }
+        }
     }
 }
 

@@ -9,21 +9,21 @@ use clap::builder::FalseyValueParser;
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Kubernetes")]
 pub struct KubernetesArgs {
-    /// This host is a node of a Kubernetes cluster: connect to all its nodes, and carry out its network policies
+    /// Connect to all nodes of this Kubernetes cluster, and enforce its network policies
     ///
-    /// In a pod all that is needed for this is there. Elsewhere set KUBERNETES_SERVICE_HOST and
-    /// KUBERNETES_SERVICE_PORT to where the API server is.
+    /// Outside a pod, set KUBERNETES_SERVICE_HOST and
+    /// KUBERNETES_SERVICE_PORT to the API server's address.
     #[arg(long, env = "WEFT_KUBERNETES", value_parser = FalseyValueParser::new())]
     pub kubernetes: bool,
-    /// Take the range that kube-proxy or kubeadm have for pods, if they have one, in place of WEFT_IPALLOC_RANGE
+    /// Use the pod range of kube-proxy or kubeadm, if there is one, instead of --ipalloc-range
     ///
     /// Without the API server, the first launch waits, and later ones keep the last range.
     #[arg(long, env = "WEFT_KUBERNETES_RANGE", requires = "kubernetes", value_parser = FalseyValueParser::new())]
     pub kubernetes_range: bool,
-    /// What the cluster calls this node [default: the host name]
+    /// Name of this node [default: the hostname]
     #[arg(long, env = "WEFT_KUBERNETES_NODE", value_name = "NAME")]
     pub kubernetes_node: Option<String>,
-    /// Folder with `token` and `ca.crt` of a service account that may get, list and watch nodes, pods, namespaces and
+    /// Directory with `token` and `ca.crt` of a service account that may get, list and watch nodes, pods, namespaces and
     /// networkpolicies
     #[arg(
         long,

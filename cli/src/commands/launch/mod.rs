@@ -37,21 +37,40 @@ pub(crate) use password::read_password;
 /// The default port on which the kernel receives frames from peers over trusted subnets.
 pub const FASTDP_PORT: u16 = 6784;
 
-/// Start the router on this host
+/// The arguments that `-h` shows; `--help` shows all.
+const COMMON: [&str; 11] = [
+    "peers",
+    "foreground",
+    "log_level",
+    "nickname",
+    "password_file",
+    "port",
+    "advertise_address",
+    "trusted_subnets",
+    "mtu",
+    "ipalloc_range",
+    "status_addr",
+];
+
+/// Start weft on this host and connect to others
 ///
-/// Returns when the router answers, and prints its peer name. Containers can be attached from then
-/// on, whether other peers are reached yet or not. A second router is refused with exit code 3.
+/// Returns once the router answers, and prints the host's id. Containers can be attached from then on, even before
+/// other hosts are reached. If a router is already running, the exit code is 3.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
   weft launch                                       the first host
-  weft launch host1 host2                           any other: one or two that are there are enough
-  weft launch --trusted-subnets 10.0.0.0/16 host1   at kernel speed between these hosts, in clear")]
+  weft launch host1 host2                           any other; one or two running hosts are enough
+  weft launch --trusted-subnets 10.0.0.0/16 host1   unencrypted, at kernel speed")]
+#[command(mut_args(|arg| {
+    let is_common = COMMON.contains(&arg.get_id().as_str());
+    arg.hide_short_help(!is_common)
+}))]
 pub struct LaunchArgs {
-    /// Peers to connect to, as HOST[:PORT]; they are dialled until they answer, without a port at this router's own
-    #[arg(value_name = "PEER", value_delimiter = ',')]
+    /// Hosts to connect to, as NAME or ADDRESS, with :PORT if that differs from this host's
+    #[arg(value_name = "HOST", value_delimiter = ',')]
     pub peers: Vec<String>,
-    /// Stay in the foreground, log to standard error, tell the service manager when ready
+    /// Stay in the foreground and log to standard error
     #[arg(long, env = "WEFT_FOREGROUND", value_parser = FalseyValueParser::new())]
     pub foreground: bool,
     /// Take over from a router that is running, without loss; `weft restart` also keeps its settings
@@ -66,13 +85,13 @@ pub struct LaunchArgs {
     /// Set by a router that was replaced, for itself
     #[arg(long, hide = true, env = "WEFT_STANDING_BY", value_parser = FalseyValueParser::new())]
     pub standing_by: bool,
-    /// Connect again to the peers of the last run: those given to `launch` and `connect`; the default
+    /// Also connect to the hosts of the last run; the default
     #[arg(long, env = "WEFT_RESUME", value_parser = FalseyValueParser::new())]
     pub resume: bool,
-    /// Forget the peers of earlier runs: connect only to those given here
+    /// Connect only to the hosts given here, and forget those of earlier runs
     #[arg(long, env = "WEFT_NO_RESUME", value_parser = FalseyValueParser::new())]
     pub no_resume: bool,
-    /// What is logged
+    /// Log level
     #[arg(
         long,
         env = "WEFT_LOG_LEVEL",
@@ -80,7 +99,7 @@ pub struct LaunchArgs {
         default_value = "info"
     )]
     pub log_level: LogLevel,
-    /// How log lines are written
+    /// Log format
     #[arg(
         long,
         env = "WEFT_LOG_FORMAT",
@@ -119,13 +138,13 @@ pub struct LaunchArgs {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Identity")]
 pub struct IdentityArgs {
-    /// This peer's lasting name, six hex groups; made from its key if not given
-    #[arg(long, env = "WEFT_NAME", value_name = "PEERNAME", value_parser = peer_name)]
+    /// This host's permanent id, six hex groups [default: derived from its key]
+    #[arg(long, env = "WEFT_NAME", value_name = "ID", value_parser = peer_name)]
     pub name: Option<PeerName>,
-    /// This peer's name for people [default: the host name]
+    /// This host's name [default: the hostname]
     #[arg(long, env = "WEFT_NICKNAME", value_name = "NAME")]
     pub nickname: Option<String>,
-    /// Name of the cluster; peers of another cluster are refused
+    /// Name of the cluster; hosts of another cluster are refused
     #[arg(
         long,
         env = "WEFT_CLUSTER",
@@ -133,10 +152,10 @@ pub struct IdentityArgs {
         default_value = "weft"
     )]
     pub cluster: String,
-    /// The network's password, the same on all peers; `weft password` makes a good one
+    /// The network's password, the same on all hosts; `weft password new` generates one
     ///
-    /// Without one, traffic is sealed but anybody may join. On the command line it shows in this
-    /// shell's history and, until the router is up, in `ps`: use WEFT_PASSWORD or --password-file.
+    /// Without one, traffic is encrypted but anybody may join. On the command line it shows in the shell's
+    /// history and, until the router is up, in `ps`: use WEFT_PASSWORD or --password-file.
     #[arg(
         long,
         env = "WEFT_PASSWORD",
@@ -144,7 +163,9 @@ pub struct IdentityArgs {
         value_name = "TEXT"
     )]
     pub password: Option<Password>,
-    /// Read the password from the first line of this file; wins over --password
+    /// Read the network's password from this file
+    ///
+    /// The first line counts. It overrides --password.
     #[arg(long, env = "WEFT_PASSWORD_FILE", value_name = "FILE")]
     pub password_file: Option<PathBuf>,
 }
@@ -156,14 +177,13 @@ pub struct MeshArgs {
     /// Address to listen on [default: all]
     #[arg(long, env = "WEFT_HOST", value_name = "ADDRESS", value_parser = address)]
     pub host: Option<IpAddr>,
-    /// Port of control connections (TCP) and frames (UDP)
+    /// TCP and UDP port between hosts
     #[arg(long, env = "WEFT_PORT", value_name = "PORT", default_value_t = 6783,
           value_parser = number::<u16>("port", &[], 1..=65_535))]
     pub port: u16,
-    /// Address where others reach this peer, as IP[:PORT]; may be repeated
+    /// IP[:PORT] at which others reach this host, if behind a NAT
     ///
-    /// For hosts whose own addresses are not what others see, such as behind a forwarded port. Others are
-    /// tried after it.
+    /// Repeatable. Its own addresses are tried after these.
     #[arg(
         long,
         env = "WEFT_ADVERTISE_ADDRESS",
@@ -171,17 +191,17 @@ pub struct MeshArgs {
         value_delimiter = ','
     )]
     pub advertise_address: Vec<Advertised>,
-    /// Connect only to the peers given, not to those they know
+    /// Connect only to the hosts given, not to those they know
     #[arg(long, env = "WEFT_NO_DISCOVERY", value_parser = FalseyValueParser::new())]
     pub no_discovery: bool,
-    /// How many connections there may be; 0 = one with each peer, however many there are
+    /// Maximum number of connections; 0 for no limit
     ///
-    /// With more peers than this, each is connected with a few, chosen so that nobody is far away, and with
-    /// those that frames are sent to; the others are reached over these.
+    /// In a larger network, each host connects to a few well-spread hosts and to those it has traffic with. The
+    /// others are reached through these.
     #[arg(long, env = "WEFT_CONN_LIMIT", value_name = "N", default_value_t = 100,
           value_parser = number::<usize>("number of connections", &[], 0..=u64::MAX))]
     pub conn_limit: usize,
-    /// Subnets between hosts where frames may go in clear, comma separated
+    /// Subnets between hosts where traffic may go unencrypted
     #[arg(
         long,
         env = "WEFT_TRUSTED_SUBNETS",
@@ -189,9 +209,9 @@ pub struct MeshArgs {
         value_delimiter = ','
     )]
     pub trusted_subnets: Vec<Cidr>,
-    /// Do not exchange MAC addresses with other peers
+    /// Do not exchange MAC addresses with other hosts
     ///
-    /// Frames for containers that have not spoken lately are flooded then, and so is every ARP request.
+    /// Every ARP request is flooded then, and so is traffic for containers that have been quiet.
     #[arg(long, env = "WEFT_NO_MAC_GOSSIP", value_parser = FalseyValueParser::new())]
     pub no_mac_gossip: bool,
     /// Answer no ARP requests and neighbour solicitations for containers of other hosts
@@ -205,17 +225,17 @@ pub struct MeshArgs {
     /// Always encrypt, on trusted subnets too
     #[arg(long, env = "WEFT_NO_FASTDP", value_parser = FalseyValueParser::new())]
     pub no_fastdp: bool,
-    /// Ciphers for the frames, the preferred one first: aegis-256x2, aegis-256, aes-256-gcm, chacha20-poly1305
+    /// Ciphers in order of preference: aegis-256x2, aegis-256, aes-256-gcm, chacha20-poly1305
     ///
-    /// Unless given, all that this host seals fast, in the order of a measurement at the start. Two hosts take the one
-    /// that ranks highest with both.
+    /// The default is all that are fast on this host, ordered by a measurement at startup. Two hosts use the one that
+    /// ranks highest with both.
     #[arg(long, env = "WEFT_CIPHERS", value_name = "NAME,...", value_delimiter = ',', value_parser = cipher)]
     pub ciphers: Vec<Suite>,
-    /// UDP port at which the kernel takes frames (VXLAN) from peers over trusted subnets
+    /// UDP port of the fast datapath (VXLAN), used on trusted subnets
     #[arg(long, env = "WEFT_FASTDP_PORT", value_name = "PORT", default_value_t = FASTDP_PORT,
           value_parser = number::<u16>("port", &[], 1..=65_535))]
     pub fastdp_port: u16,
-    /// MTU of the containers' interfaces in bytes, the same on all peers
+    /// MTU of containers, the same on all hosts
     #[arg(long, env = "WEFT_MTU", value_name = "BYTES", default_value_t = 1376,
           value_parser = number::<u16>("number of bytes", &["b", "byte", "bytes"], 576..=65_000))]
     pub mtu: u16,
@@ -225,7 +245,9 @@ pub struct MeshArgs {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Addresses")]
 pub struct IpamArgs {
-    /// Addresses to give out, the same on all peers; may be repeated: a container gets one of the first range of IPv4 and one of the first of IPv6; "" switches giving out off
+    /// Addresses for containers, the same on all hosts; "" for none
+    ///
+    /// Repeatable. A container gets one address from the first IPv4 range and one from the first IPv6 range.
     #[arg(
         long,
         alias = "iprange",
@@ -235,14 +257,13 @@ pub struct IpamArgs {
         default_value = "10.32.0.0/12"
     )]
     pub ipalloc_range: Vec<OrOff<Cidr>>,
-    /// Subnet of addresses that are asked for without one, in the first range of its family [default: the whole range]
+    /// Subnet for containers that ask for none, within the first range of its family [default: the whole range]
     #[arg(long, env = "WEFT_IPALLOC_DEFAULT_SUBNET", value_name = "CIDR")]
     pub ipalloc_default_subnet: Option<Cidr>,
-    /// Another system gives out addresses of the range too: give out only those that are asked for by name, or out of
-    /// a smaller subnet
+    /// Another system allocates from the range too: give out only exact addresses, or those of a smaller subnet
     #[arg(long, env = "WEFT_IPALLOC_SHARED", value_parser = FalseyValueParser::new())]
     pub ipalloc_shared: bool,
-    /// How the range is first divided: consensus[=PEERS], seed=PEERNAME,... or observer
+    /// How the range is first divided: consensus[=HOSTS], seed=ID,... or observer
     #[arg(
         long,
         env = "WEFT_IPALLOC_INIT",
@@ -259,7 +280,7 @@ pub struct DnsArgs {
     /// Answer no DNS queries and keep no names
     #[arg(long, env = "WEFT_NO_DNS", value_parser = FalseyValueParser::new())]
     pub no_dns: bool,
-    /// Domain the names are in
+    /// Domain of the names
     #[arg(
         long,
         env = "WEFT_DNS_DOMAIN",
@@ -267,7 +288,7 @@ pub struct DnsArgs {
         default_value = "weft.local."
     )]
     pub dns_domain: String,
-    /// Where the resolver listens, and containers reach it, as IP[:PORT]
+    /// IP[:PORT] of the resolver, as containers reach it
     #[arg(
         long,
         env = "WEFT_DNS_LISTEN_ADDRESS",
@@ -285,11 +306,11 @@ pub struct DnsArgs {
         value_delimiter = ','
     )]
     pub dns_also_listen: Vec<DnsAddress>,
-    /// How long others may keep the address of a name, in seconds
+    /// Time to live of answers, in seconds
     #[arg(long, env = "WEFT_DNS_TTL", value_name = "SECONDS", default_value_t = 1,
           value_parser = seconds(86_400))]
     pub dns_ttl: u32,
-    /// Where this host's own name servers are listed, which are asked for all other names
+    /// File that lists the upstream name servers
     #[arg(
         long,
         env = "WEFT_RESOLV_CONF",
@@ -297,7 +318,7 @@ pub struct DnsArgs {
         default_value = "/etc/resolv.conf"
     )]
     pub resolv_conf: PathBuf,
-    /// How long these servers have for an answer
+    /// Timeout for upstream name servers
     #[arg(long, env = "WEFT_DNS_FALLBACK_TIMEOUT", value_name = "TIME", default_value = "5s",
           value_parser = duration)]
     pub dns_fallback_timeout: Duration,
@@ -307,7 +328,7 @@ pub struct DnsArgs {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "This host")]
 pub struct HostArgs {
-    /// Name of the bridge that containers are put on
+    /// Name of the bridge for containers
     #[arg(
         long,
         alias = "weave-bridge",
@@ -316,7 +337,7 @@ pub struct HostArgs {
         default_value = "weft"
     )]
     pub bridge: Ifname,
-    /// Name of the router's own port of that bridge
+    /// Name of the router's TAP interface
     #[arg(
         long,
         env = "WEFT_TAP",
@@ -332,16 +353,16 @@ pub struct HostArgs {
         default_value = "weft-vx"
     )]
     pub vxlan: Ifname,
-    /// Threads that carry frames, in each direction [default: one for every four processors, at most 4]
+    /// Threads that carry traffic, in each direction [default: one for every four processors, at most 4]
     ///
-    /// Outgoing frames are spread over them by flow, incoming ones by the host that they come from.
+    /// Outgoing traffic is spread over them by flow, incoming traffic by the host that sends it.
     #[arg(long, env = "WEFT_THREADS", value_name = "N",
           value_parser = number::<usize>("number of threads", &[], 1..=16))]
     pub threads: Option<usize>,
-    /// Directory of what survives a restart
+    /// Directory for the state that survives a restart
     #[arg(long, env = "WEFT_STATE_DIR", value_name = "DIR", default_value = DEFAULT_STATE_DIR)]
     pub state_dir: PathBuf,
-    /// Address of the status and metrics page; "" turns it off
+    /// Address of the status page and the metrics; "" turns it off
     #[arg(
         long,
         env = "WEFT_STATUS_ADDR",
@@ -349,21 +370,18 @@ pub struct HostArgs {
         default_value = "127.0.0.1:6782"
     )]
     pub status_addr: OrOff<StatusAddress>,
-    /// Show other machines only the metrics and the health checks at that address
+    /// Show other machines only the metrics and the health checks
     #[arg(long, env = "WEFT_STATUS_PRIVATE", value_parser = FalseyValueParser::new())]
     pub status_private: bool,
-    /// Start no network plugin for Docker
+    /// Do not start the network plugin for Docker
     ///
-    /// Where there is Docker, `weft plugin` is started, which makes Docker's network `weft` and goes on
-    /// when the router stops.
+    /// The plugin provides Docker's network `weft`, and keeps running when the router stops.
     #[arg(long, env = "WEFT_NO_PLUGIN", value_parser = FalseyValueParser::new())]
     pub no_plugin: bool,
-    /// The plugin's socket; the file's name is what Docker calls the driver
+    /// The plugin's socket; Docker names the driver after the file
     #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = socket())]
     pub plugin_socket: PathBuf,
-    /// Docker's socket, where the router hears what becomes of containers; "" = it does not ask
-    ///
-    /// Where there is no Docker this does nothing.
+    /// Docker's socket, for following its containers; "" turns that off
     #[arg(
         long,
         alias = "docker-api",
@@ -373,7 +391,7 @@ pub struct HostArgs {
         value_parser = docker_socket
     )]
     pub docker_socket: OrOff<PathBuf>,
-    /// Start no proxy for Docker's API; `weft env` needs it
+    /// Do not start the proxy for Docker's API, which `weft env` needs
     #[arg(long, env = "WEFT_NO_PROXY", value_parser = FalseyValueParser::new())]
     pub no_proxy: bool,
 }
@@ -415,12 +433,12 @@ pub enum LogLevel {
     /// Errors only
     #[value(alias = "err")]
     Error,
-    /// What somebody should look at
+    /// Problems that need attention
     #[value(alias = "warn")]
     Warning,
-    /// What changed: connections, routes, the ring
+    /// Changes of connections, routes and address ranges
     Info,
-    /// What is needed to find a fault
+    /// Details for troubleshooting
     #[value(alias = "trace")]
     Debug,
 }
@@ -453,7 +471,7 @@ impl LogLevel {
 pub enum LogFormat {
     /// For people
     Text,
-    /// One JSON object a line, for programs that collect logs
+    /// One JSON object per line
     Json,
 }
 

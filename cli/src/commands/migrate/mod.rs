@@ -39,7 +39,7 @@ use settings::Settings;
 use take_over::Role;
 use weave_net::ips;
 
-/// Move a running cluster of Weave Net to weft, host by host
+/// Move a running Weave Net cluster to weft, host by host
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
@@ -59,11 +59,11 @@ pub struct MigrateArgs {
 /// The steps of a migration.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Step {
-    /// First, on one host: run weft beside Weave Net, and carry frames between the two
+    /// First, on one host: run weft beside Weave Net, and connect the two
     ///
     /// Containers of this host stay with Weave Net until `finish`. After a restart of the host, run it again.
     Start,
-    /// Then on each other host, one after the other: have weft take over from Weave Net
+    /// Then on each other host, one after the other: replace Weave Net with weft
     ///
     /// Running containers keep their addresses, MACs and names, and notice a pause of about a second.
     /// A host that was left behind joins the same way after `finish`.

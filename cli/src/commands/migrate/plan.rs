@@ -15,7 +15,8 @@ use super::record::Record;
 use super::settings::{Fate, Settings};
 use super::{BRIDGE, addresses, back, names, take_over};
 use crate::commands::env::DOCKER_SOCKET;
-use crate::output::{joined, table};
+use crate::output::joined;
+use crate::table::Table;
 use crate::weave::programs;
 
 /// The consequences of one step on this host.
@@ -169,7 +170,7 @@ impl Plan {
         for port in links.list_ports(BRIDGE).await? {
             if let Some(bridge) = port.strip_prefix("vethwebl") {
                 let outcome =
-                    format!("is no longer joined: run `weft attach-bridge {bridge}` afterwards");
+                    format!("is no longer joined: run `weft attach --bridge {bridge}` afterwards");
                 self.warn("bridge", bridge, outcome);
             }
         }
@@ -226,7 +227,7 @@ impl Plan {
                 item.outcome.clone(),
             ]
         };
-        table(&Vec::from_iter(self.0.iter().map(row)))
+        Table::new(&[], self.0.iter().map(row)).text(false)
     }
 
     /// The warnings, as sentences.

@@ -215,7 +215,7 @@ async fn verify(
     let report = until(client, CONNECT_TIMEOUT, is_ready).await?;
     let mut faults = Vec::new();
     if !is_ready(&report.router) {
-        faults.push("no other host is connected: `weft status connections` says why".to_owned());
+        faults.push("no other host is connected: `weft host list` says why".to_owned());
     }
     let conflicts = report.all_pools().flat_map(|pool| &pool.conflicts);
     faults.extend(conflicts.map(|it| format!("{} is also in use on {}", it.cidr, it.nickname)));

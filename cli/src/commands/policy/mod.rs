@@ -19,42 +19,45 @@ use weft_desired::policy::{Direction, Policy, PolicyId};
 use crate::caller::{Caller, Done};
 use crate::commands::missed::Missed;
 use crate::commands::ping::{addresses, addresses_for};
-use crate::output::{joined, lines, table};
+use crate::output::{joined, lines};
+use crate::table::Table;
 
-/// Control which containers may talk to each other, on all hosts
+/// Control which containers may talk to each other
 ///
 /// Containers that no policy selects are not restricted. For a selected one, only traffic that a rule of one of its
 /// policies allows passes.
 #[derive(Debug, Clone, Subcommand)]
 #[command(after_help = "\
 Examples:
-  weft policy apply db.yaml          only what it allows gets to the containers it selects
-  weft policy test web db:5432       may web reach db at TCP port 5432? If not, which policy denies it
-  weft policy denied                 what was denied on this host")]
+  weft policy apply db.yaml
+  weft policy test web db:5432   which policy denies it, if any")]
 pub enum PolicyCommand {
-    /// Apply policies from files; each replaces the one of the same name
-    ///
-    /// The files hold Kubernetes NetworkPolicy manifests in YAML or JSON. Prints the addresses that each policy selects.
-    Apply(ApplyPolicyArgs),
     /// List all policies
+    #[command(visible_alias = "ls")]
     List,
-    /// Print a policy's manifest, as `weft policy apply` takes it
+    /// Print a policy's manifest
     Show {
-        /// Its name, with its namespace before it if that is another than `default`
+        /// [NAMESPACE/]NAME of the policy
         #[arg(value_name = "NAME")]
         name: String,
     },
+    /// Add or replace policies from files
+    ///
+    /// The files hold Kubernetes NetworkPolicy manifests in YAML or JSON. Prints the addresses that each policy selects.
+    #[command(alias = "add")]
+    Apply(ApplyPolicyArgs),
     /// Remove policies
+    #[command(visible_alias = "rm", alias = "delete")]
     Remove {
-        /// Their names, as `weft policy list` shows them
+        /// [NAMESPACE/]NAME of each
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
     },
-    /// Check whether policies allow a connection, and name those that deny it
+    /// Check whether policies allow a connection, without sending anything
     ///
-    /// The exit code is 1 if they deny it.
+    /// Works on any host. The exit code is 1 if they deny it.
     Test(TestPolicyArgs),
-    /// List traffic that policies denied on this host within the last hour
+    /// List the traffic that policies denied on this host within the last hour
     Denied,
 }
 
@@ -112,13 +115,7 @@ pub(crate) fn destination(text: &str) -> Result<Destination, String> {
 pub(super) async fn run(caller: &mut Caller, what: PolicyCommand) -> Done {
     match what {
         PolicyCommand::Apply(args) => apply_policies(caller, args).await,
-        PolicyCommand::List => {
-            let found = caller.client.policies().await?;
-            if let Some(trouble) = &found.trouble {
-                caller.output.note(trouble);
-            }
-            caller.show(&found.policies, |all| list(all))
-        }
+        PolicyCommand::List => list(caller).await,
         PolicyCommand::Show { name } => {
             let all = caller.client.policies().await?.policies;
             let id = name.parse::<PolicyId>().map(|id| id.to_string()).ok();
@@ -140,9 +137,17 @@ pub(super) async fn run(caller: &mut Caller, what: PolicyCommand) -> Done {
         PolicyCommand::Test(args) => test_policies(caller, &args).await,
         PolicyCommand::Denied => {
             let denied = caller.client.denied_traffic().await?;
-            caller.show(&denied.flows, |flows| denied_flows(flows))
+            caller.list(&denied.flows, &denied_flows(&denied.flows))
         }
     }
+}
+
+pub(super) async fn list(caller: &mut Caller) -> Done {
+    let found = caller.client.policies().await?;
+    if let Some(trouble) = &found.trouble {
+        caller.output.note(trouble);
+    }
+    caller.list(&found.policies, &table(&found.policies))
 }
 
 async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> Done {
@@ -166,7 +171,7 @@ async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> Done {
     let bypasses = caller.client.bypasses().await.unwrap_or_default();
     caller.explain(&bypass_notes(&bypasses, &policies, &applied.policies));
     Missed::note(caller, "policies").await;
-    caller.show(&applied.policies, |all| list(all))
+    caller.list(&applied.policies, &table(&applied.policies))
 }
 
 async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> Done {
@@ -263,7 +268,7 @@ pub(crate) fn bypass(all: &Bypasses, by: &DeniedBy, tested: &TestPolicies) -> Op
         .round(egress)
 }
 
-fn list(policies: &[PolicyInfo]) -> String {
+fn table(policies: &[PolicyInfo]) -> Table {
     let row = |policy: &PolicyInfo| {
         let containers = policy.containers.len();
         let noun = if containers == 1 {
@@ -281,10 +286,10 @@ fn list(policies: &[PolicyInfo]) -> String {
         let shown = shown.trim_end_matches(": ").to_owned();
         vec![policy.name.clone(), shown, source.to_owned()]
     };
-    table(&policies.iter().map(row).collect::<Vec<_>>())
+    Table::new(&["NAME", "CONTAINERS"], policies.iter().map(row))
 }
 
-fn denied_flows(flows: &[DeniedFlow]) -> String {
+fn denied_flows(flows: &[DeniedFlow]) -> Table {
     let row = |flow: &DeniedFlow| {
         let frames = match flow.frames {
             1 => "1 frame".to_owned(),
@@ -296,7 +301,10 @@ fn denied_flows(flows: &[DeniedFlow]) -> String {
         };
         vec![flow.from.to_string(), how, whom, frames, why]
     };
-    table(&flows.iter().map(row).collect::<Vec<_>>())
+    Table::new(
+        &["FROM", "", "TO", "COUNT", "VERDICT"],
+        flows.iter().map(row),
+    )
 }
 
 fn connection(flow: &DeniedFlow) -> [String; 3] {

@@ -13,23 +13,23 @@ use crate::caller::{Caller, Done};
 use crate::weave;
 use crate::weave_name;
 
-/// Print everything about the router as JSON
+/// Print the router's full state as JSON, or write a support bundle
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
-  weft report --format '{{.router.nickname}}'   one field
-  weft report --bundle weft.txt                 a support bundle, without secrets")]
+  weft debug report --format '{{.router.nickname}}'   one field
+  weft debug report --bundle weft.txt")]
 pub struct ReportArgs {
-    /// Print this text instead, {{PATH}} replaced by what is there in the JSON
+    /// Print this template, with {{PATH}} replaced from the JSON
     ///
     /// A path is names and list positions with dots between, such as {{router.name}} or
     /// {{router.peers.0.nickname}}. Text is printed as it is, all else as JSON. {{range}}, {{if}}, {{len}}, {{json}}
-    /// and what else formats of Docker's have is understood, too.
+    /// and the rest of Docker's template syntax work too.
     #[arg(short, long, value_name = "TEXT")]
     pub format: Option<String>,
-    /// Write a file for a bug report instead: this, the other hosts' view, metrics, interfaces, routes, firewall, logs
+    /// Write a file for a bug report: state, metrics, interfaces, routes, firewall, logs
     ///
-    /// It has no passwords and keys; it does have names and addresses. `-` is standard output.
+    /// It has names and addresses, but no passwords or keys. `-` is standard output.
     #[arg(long, value_name = "FILE", conflicts_with = "format")]
     pub bundle: Option<PathBuf>,
 }

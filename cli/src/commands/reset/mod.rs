@@ -37,33 +37,32 @@ use crate::flag_parsers::{
 use crate::output::joined;
 use docker::end_plugin;
 
-/// Remove all that weft keeps and made on this host
+/// Leave the network and delete this host's state
 ///
-/// Hands this peer's addresses to another peer, stops the router, and deletes its state, its key
-/// included, and the bridge. Containers lose the network; the host is a new peer afterwards.
+/// Hands this host's addresses to another host, stops the router, and deletes its state, key and bridge.
+/// Containers lose the network.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Example:
-  weft reset   when the host leaves the network for good")]
+  weft reset   before the host is decommissioned")]
 pub struct ResetArgs {
-    /// Reset without asking, and even if the router is not running
+    /// Do not ask, and reset even if the router is not running
     ///
-    /// Its addresses are not handed over then: run `weft rmpeer` with its name on another peer.
+    /// Its addresses are not handed over then: run `weft host remove` on another host.
     #[arg(long)]
     pub force: bool,
-    /// Give this host an identity of its own, because its state is a copy of another host's
+    /// Only replace the identity, on a host that was cloned from another
     ///
-    /// Nothing is handed over, for key and addresses are the other host's. The state is kept beside where
-    /// it was, as cloned-SECONDS.json.
+    /// Nothing is handed over. The old state is kept as cloned-SECONDS.json.
     #[arg(long)]
     pub identity: bool,
-    /// Directory of what survives a restart, as given to `weft launch`
+    /// As given to `weft launch`
     #[arg(long, env = "WEFT_STATE_DIR", value_name = "DIR", default_value = DEFAULT_STATE_DIR)]
     pub state_dir: PathBuf,
-    /// Name of the bridge, as given to `weft launch`
+    /// As given to `weft launch`
     #[arg(long, env = "WEFT_BRIDGE", value_name = "NAME", default_value = "weft")]
     pub bridge: Ifname,
-    /// Name of the router's port of that bridge, as given to `weft launch`
+    /// As given to `weft launch`
     #[arg(
         long,
         env = "WEFT_TAP",
@@ -71,7 +70,7 @@ pub struct ResetArgs {
         default_value = "weft-tap"
     )]
     pub tap: Ifname,
-    /// Name of the VXLAN interface used on trusted subnets
+    /// As given to `weft launch`
     #[arg(
         long,
         env = "WEFT_VXLAN",
@@ -79,7 +78,7 @@ pub struct ResetArgs {
         default_value = "weft-vx"
     )]
     pub vxlan: Ifname,
-    /// Socket of Docker's network plugin, as given to `weft launch`
+    /// As given to `weft launch`
     #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = socket())]
     pub plugin_socket: PathBuf,
 }
@@ -114,7 +113,7 @@ pub(super) fn ensure_nothing_to_hand_over(args: &ResetArgs) -> Done {
     let state = args.state_dir.join(STATE_FILE);
     if state.exists() && !foreign_state::is_foreign(&state) && !args.force {
         bail!(
-            "weft is not running, so this peer's addresses ({}) cannot be handed to another: run `weft launch` first, or `weft reset --force` and then `weft rmpeer` on another peer",
+            "weft is not running, so this peer's addresses ({}) cannot be handed to another: run `weft launch` first, or `weft reset --force` and then `weft host remove` on another peer",
             args.state_dir.display()
         );
     }

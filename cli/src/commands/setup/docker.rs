@@ -18,18 +18,18 @@ use weft_engines::docker::setup::{DaemonSettings, Resolver, Setup, Undo, stand_i
 /// Arguments of `setup docker`.
 #[derive(Debug, Clone, Args)]
 pub struct SetupDockerArgs {
-    /// Take it out again
+    /// Remove the runtime
     #[arg(long, conflicts_with = "default_runtime")]
     pub undo: bool,
-    /// Take it out again because weft is about to be deleted
+    /// Remove the runtime because weft is about to be deleted
     ///
     /// Containers that were made with weft's runtime start with runc alone from then on.
     #[arg(long, conflicts_with_all = ["undo", "default_runtime", "dns"])]
     pub uninstall: bool,
-    /// Make it the runtime of all new containers, where none is named
+    /// Make it the default runtime
     #[arg(long)]
     pub default_runtime: bool,
-    /// Have all containers ask weft's resolver for names; dockerd reads that when it starts
+    /// Make all containers use weft's resolver; takes effect when dockerd restarts
     #[arg(long, conflicts_with = "undo")]
     pub dns: bool,
     /// dockerd's configuration file
@@ -40,10 +40,10 @@ pub struct SetupDockerArgs {
 /// Arguments of `setup docker-plugin`.
 #[derive(Debug, Clone, Args)]
 pub struct SetupDockerPluginArgs {
-    /// Have Docker end and forget it
+    /// Uninstall the plugin
     #[arg(long)]
     pub undo: bool,
-    /// What it is called, on all nodes alike
+    /// Name of the plugin, the same on all nodes
     #[arg(long, value_name = "NAME", default_value = weft_engines::docker::managed::NAME)]
     pub name: String,
 }

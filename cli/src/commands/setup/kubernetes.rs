@@ -27,28 +27,28 @@ use crate::commands::reset::{ResetArgs, reset};
 /// Arguments of `setup kubernetes`.
 #[derive(Debug, Clone, Args)]
 pub struct SetupKubernetesArgs {
-    /// Take plugin and network away again
+    /// Uninstall the plugin and the network
     #[arg(long)]
     pub undo: bool,
-    /// Stay and put back what is removed; when ended by a signal, take the network away if weft was removed from the cluster
+    /// Keep running and restore removed files; on a signal, uninstall the network if weft has left the cluster
     #[arg(long, conflicts_with = "undo")]
     pub stay: bool,
-    /// With --stay: when weft is removed from the cluster, remove all that it made on this node, as `weft reset` does
+    /// With --stay: run `weft reset` when weft is removed from the cluster
     #[arg(long, requires = "stay")]
     pub reset: bool,
-    /// With --stay: when the password in this file changes, give it to all hosts, and then remove the older ones
+    /// With --stay: rotate the network's password whenever this file changes
     #[arg(long, value_name = "FILE", requires = "stay")]
     pub follow_password: Option<PathBuf>,
     /// Change nothing, and fail unless plugin and network are in place
     #[arg(long, conflicts_with_all = ["undo", "stay"])]
     pub check: bool,
-    /// Where plugins are
+    /// Directory of CNI plugins
     #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = weft_engines::cni::setup::BIN_DIR)]
     pub bin_dir: PathBuf,
-    /// Where networks are described; the first by name is that of the pods
+    /// Directory of CNI configurations; pods use the first by name
     #[arg(long, env = "WEFT_CNI_CONF_DIR", value_name = "DIR", default_value = weft_engines::cni::setup::CONF_DIR)]
     pub conf_dir: PathBuf,
-    /// Folder of the service account, as given to `weft launch`
+    /// Directory of the service account, as given to `weft launch`
     #[arg(
         long,
         env = "WEFT_KUBERNETES_ACCOUNT",

@@ -18,7 +18,7 @@ use self::weave::SetupWeaveArgs;
 use crate::caller::{Caller, Done};
 use crate::weave_name;
 
-/// Set up Docker, podman, Nomad or Kubernetes on this host to use weft
+/// Set up Docker, podman, Nomad or Kubernetes to use weft
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
@@ -36,50 +36,51 @@ pub struct SetupArgs {
 /// What `setup` makes weft known to.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SetupCommand {
-    /// Add the runtime `weft` to dockerd's configuration, and make dockerd reload it
+    /// Add the runtime `weft` to Docker
     ///
     /// From then on `docker run --runtime=weft` puts a container on the network before its first
-    /// process runs. Running containers are not affected. A copy of the old file is kept beside it.
+    /// process runs. Running containers are not affected. A copy of the old daemon.json is kept beside it.
     Docker(SetupDockerArgs),
-    /// Put the CNI plugin and a network `weft` where podman and containerd look for them
+    /// Install the CNI plugin and a network `weft`, for containerd and podman 4
     ///
     /// Then `podman run --network weft` puts a container on the network.
     Cni(SetupCniArgs),
-    /// Make this host a node of Kubernetes whose pods are on the network
+    /// Make weft the pod network of this Kubernetes node
     ///
-    /// Waits for the router and for the host's address on the network, which is the pods' gateway. Then it copies the CNI
-    /// plugin into place, and the network last. The manifest for Kubernetes runs it on all nodes.
+    /// Waits for the router and attaches the host, which is the pods' gateway. Then it installs the CNI plugin. The
+    /// Kubernetes manifest runs this on all nodes.
     Kubernetes(SetupKubernetesArgs),
-    /// Put the network driver `weft` where podman looks for it from release 5 on
+    /// Install the network driver for podman 5
     ///
     /// Then: `podman network create -d weft NAME`, and `podman run --network NAME`. Quadlets start after weft's service.
     Podman(SetupPodmanArgs),
-    /// Put the CNI plugin and a network `weft` where Nomad looks for them
+    /// Install the CNI plugin and a network `weft` for Nomad
     ///
     /// Then a group with `network { mode = "cni/weft" }` is on the network, as GROUP.JOB.weft.local.
     Nomad(SetupNomadArgs),
-    /// Install weft's plugin for the networks of a swarm
+    /// Install the Docker plugin for a swarm
     ///
     /// On every node of the swarm, once, while the router runs. Then on a manager: `docker network create -d
     /// weft2:latest --ipam-driver weft2:latest --attachable NAME`.
+    #[command(visible_alias = "swarm")]
     DockerPlugin(SetupDockerPluginArgs),
-    /// Make weft available as `weave`, for scripts written for Weave Net
+    /// Install the command `weave`, for scripts written for Weave Net
     ///
-    /// Called so, weft takes Weave Net's variables and answers in its words. Weave Net's own script and CNI
-    /// plugins are set aside, and Docker gets weft's runtime as by `weft setup docker`.
+    /// Under that name weft reads Weave Net's variables and prints its formats. Weave Net's own script and CNI
+    /// plugins are set aside, and Docker gets weft's runtime as with `weft setup docker`.
     Weave(SetupWeaveArgs),
 }
 
 /// Arguments of `setup cni`.
 #[derive(Debug, Clone, Args)]
 pub struct SetupCniArgs {
-    /// Take plugin and network away again
+    /// Uninstall the plugin and the network
     #[arg(long)]
     pub undo: bool,
-    /// Where plugins are
+    /// Directory of CNI plugins
     #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = weft_engines::cni::setup::BIN_DIR)]
     pub bin_dir: PathBuf,
-    /// Where networks are described
+    /// Directory of CNI configurations
     #[arg(long, value_name = "DIR", default_value = weft_engines::cni::setup::CONF_DIR)]
     pub conf_dir: PathBuf,
 }
@@ -87,10 +88,10 @@ pub struct SetupCniArgs {
 /// Arguments of `setup podman`.
 #[derive(Debug, Clone, Args)]
 pub struct SetupPodmanArgs {
-    /// Take it away again
+    /// Uninstall the driver
     #[arg(long)]
     pub undo: bool,
-    /// Where network drivers are
+    /// Directory of network drivers
     #[arg(long, value_name = "DIR", default_value = podman::DRIVER_DIR)]
     pub driver_dir: PathBuf,
 }
@@ -98,13 +99,13 @@ pub struct SetupPodmanArgs {
 /// Arguments of `setup nomad`.
 #[derive(Debug, Clone, Args)]
 pub struct SetupNomadArgs {
-    /// Take plugin and network away again
+    /// Uninstall the plugin and the network
     #[arg(long)]
     pub undo: bool,
-    /// Where plugins are: the client's `cni_path`
+    /// Directory of CNI plugins: the client's `cni_path`
     #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = setup::BIN_DIR)]
     pub bin_dir: PathBuf,
-    /// Where networks are described: the client's `cni_config_dir`
+    /// Directory of CNI configurations: the client's `cni_config_dir`
     #[arg(long, value_name = "DIR", default_value = setup::NOMAD_CONF_DIR)]
     pub conf_dir: PathBuf,
 }

@@ -16,10 +16,10 @@ use crate::weave_name::{self, NAME};
 /// Arguments of `setup weave`.
 #[derive(Debug, Clone, Args)]
 pub struct SetupWeaveArgs {
-    /// Take it away again, and put Weave Net's programs back
+    /// Uninstall it, and restore Weave Net's programs
     #[arg(long)]
     pub undo: bool,
-    /// Where shells find programs
+    /// Directory for the command
     #[arg(long, value_name = "DIR", default_value = "/usr/local/bin")]
     pub bin_dir: PathBuf,
 }

@@ -63,7 +63,7 @@ fn not_found(error: &str, hint: &str) -> (StatusCode, Json<Value>) {
 }
 
 fn busy_router() -> Router {
-    let unknown = not_found("no peer is called host9", "see `weft status peers`");
+    let unknown = not_found("no peer is called host9", "see `weft host list`");
     Router::new()
         .route(routes::STATUS, get(async || Json(busy())))
         .route(routes::NETWORK, get(async || Json(busy().network)))
@@ -151,14 +151,14 @@ async fn what_is_not_there_ends_with_four() {
         .route(routes::STATUS, get(async || Json(fresh())))
         .route(
             routes::NAME_LOOKUP,
-            get(async || not_found("no such name", "see `weft status dns`")),
+            get(async || not_found("no such name", "see `weft dns list`")),
         );
     let (_dir, socket) = serve(router);
     let ended = weft(&socket, "dns-lookup c9").await;
     assert_eq!(ended.code, exit::NOT_FOUND);
     assert_eq!(
         ended.remarks,
-        "weft: error: no such name\n      see `weft status dns`\n"
+        "weft: error: no such name\n      see `weft dns list`\n"
     );
     let ended = weft(&socket, "status ipam").await;
     assert_eq!(ended.code, exit::NOT_FOUND);
@@ -187,10 +187,7 @@ async fn names_are_printed_as_scripts_expect_them() {
 async fn all_peers_are_tried_before_rmpeer_fails() {
     let taken = async |axum::extract::Path(peer): axum::extract::Path<String>| {
         if peer == "host9" {
-            return Err(not_found(
-                "no peer is called host9",
-                "see `weft status peers`",
-            ));
+            return Err(not_found("no peer is called host9", "see `weft host list`"));
         }
         Ok(Json(json!({ "addresses": 262_144 })))
     };

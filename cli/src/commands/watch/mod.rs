@@ -17,28 +17,28 @@ use weft_api::{Client, Report};
 
 use crate::caller::{Caller, Done};
 use crate::commands::capture::frames::{Detail, Frames};
-use crate::commands::ping::{addresses, micros, ms, ping};
+use crate::commands::ping::{addresses, micros, ping};
+use crate::output::ms;
 use crate::with_causes;
 use flows::{Flow, Flows, Protocol, Verdict};
 
-/// Show the connections of this host's containers as they happen, and which get no answer
+/// Show connections of this host's containers as they begin, and why any fail
 ///
 /// Prints each connection, datagram and ping once it is answered or refused, or after three seconds without an
-/// answer, with the reason.
+/// answer.
 #[derive(Debug, Clone, Default, Args)]
 #[command(after_help = "\
 Examples:
-  weft watch                 all that begins on this host, until Ctrl-C
-  weft watch --dropped db    what gets no answer from db, and why
-  weft watch --port 5432 --json")]
+  weft debug watch                everything on this host, until Ctrl-C
+  weft debug watch --dropped db   what db does not answer, and why")]
 pub struct WatchArgs {
-    /// Show only what these say or hear: names or addresses [default: all]
+    /// Show only traffic to or from these containers, services or addresses
     #[arg(value_name = "NAME|IP")]
     pub who: Vec<String>,
-    /// Show only what goes to this port
+    /// Show only traffic to this port
     #[arg(long, value_name = "PORT")]
     pub port: Option<u16>,
-    /// Show only what was refused, or got no answer
+    /// Show only traffic that was refused or got no answer
     #[arg(long)]
     pub dropped: bool,
 }

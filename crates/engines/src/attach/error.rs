@@ -27,7 +27,9 @@ pub enum AttachError {
     #[error("{}", missing(.0))]
     NoNamespace(PathBuf),
     /// It is this host itself.
-    #[error("{0} has the host's own network: give the host an address with `weft expose` instead")]
+    #[error(
+        "{0} has the host's own network: give the host an address with `weft attach --host` instead"
+    )]
     HostNetwork(Target),
     /// A network namespace, the host's or the container's, cannot be looked at.
     #[error("cannot look at a network namespace: {0}")]
@@ -88,7 +90,7 @@ pub enum AttachError {
     #[error("interrupted: nothing was attached")]
     Interrupted,
     /// There was no address in time.
-    #[error("no address within {} s: `weft status ipam` on this host says why", .0.as_secs())]
+    #[error("no address within {} s: `weft network ranges` on this host says why", .0.as_secs())]
     NoAddressYet(Duration),
 }
 

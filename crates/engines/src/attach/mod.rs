@@ -529,7 +529,7 @@ mod tests {
             let target: Target = "netns:/proc/thread-self/ns/net".parse().unwrap();
             let done = attach(&router.client, &target, &[], &named(None)).await;
             let error = done.unwrap_err().to_string();
-            assert!(error.contains("weft expose"), "{error}");
+            assert!(error.contains("weft attach --host"), "{error}");
             let gone: Target = "netns:none-such".parse().unwrap();
             let done = attach(&router.client, &gone, &[], &named(None)).await;
             assert!(matches!(done, Err(AttachError::NoNamespace(_))), "{done:?}");

@@ -19,7 +19,7 @@ pub enum AttachError {
     Netlink(#[from] NetlinkError),
     /// The container shares the host's namespace.
     #[error(
-        "the container has the host's own network: it cannot be attached; use `weft expose` to give the host an address"
+        "the container has the host's own network: it cannot be attached; use `weft attach --host` to give the host an address"
     )]
     HostNetwork,
     /// There is no bridge.

@@ -313,7 +313,7 @@ pub(crate) fn missing_hosts(hosts: &[String], mesh: &Mesh) -> Vec<String> {
         .find(|(name, nickname)| *nickname == host || name.to_string() == *host)
     {
         None => Some(format!(
-            "no host {host} is known: `weft status peers` lists the known hosts"
+            "no host {host} is known: `weft host list` lists the known hosts"
         )),
         Some((name, _)) => {
             (mesh.reach(*name) == Reach::Unreachable).then(|| format!("{host} is not connected"))

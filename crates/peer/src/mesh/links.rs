@@ -167,7 +167,7 @@ impl Mesh {
                     "there are more than {MAX_DISCOVERED} peers: the others are not dialled unless they are given as targets"
                 ),
                 _ => warn!(
-                    "peers have more than {MAX_CONFLICTING} address ranges that cannot be ours: `weft status ipam` does not show all of them"
+                    "peers have more than {MAX_CONFLICTING} address ranges that cannot be ours: `weft network ranges` does not show all of them"
                 ),
             }
         }

@@ -86,7 +86,7 @@ impl Mesh {
         match (found.next(), found.next()) {
             (Some((name, _)), None) => Ok(name),
             (None, _) => Err(Failure::missing(format!("no peer is called {text:?}"))
-                .hint("`weft status ipam` lists the peers; a name like 3a:01:02:03:04:05 always works")),
+                .hint("`weft network ranges` lists the peers; a name like 3a:01:02:03:04:05 always works")),
             (Some(_), Some(_)) => Err(Failure::bad(format!("several peers are called {text:?}")).hint("use the name instead")),
         }
     }

@@ -127,7 +127,7 @@ impl Membership<'_> {
         // A name that is mistyped would leave the host that was meant among those that get the new password.
         if let Some(stranger) = gone.iter().find(|peer| !known.contains(peer)) {
             let error = format!("there is no host {stranger}: nobody was shut out");
-            return Err(Failure::missing(error).hint("`weft status peers` lists the existing ones"));
+            return Err(Failure::missing(error).hint("`weft host list` lists the existing ones"));
         }
         if gone.contains(&us) {
             return Err(Failure::bad("this is the host itself")

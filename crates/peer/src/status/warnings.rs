@@ -241,7 +241,7 @@ impl Peer {
         ));
         for conflict in mesh.ipam().iter().flat_map(Allocator::conflicts) {
             warnings.push(format!(
-                "{} is cut off: {} belongs to a container of {}; `weft status ipam` has the command that gives it a new address",
+                "{} is cut off: {} belongs to a container of {}; `weft network ranges` has the command that gives it a new address",
                 conflict.container, conflict.addr, conflict.holder
             ));
         }

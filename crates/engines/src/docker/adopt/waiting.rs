@@ -51,7 +51,7 @@ pub(crate) async fn prepare(
         if !matches!(done, Ok(Ok(()))) {
             obtained.release().await;
         }
-        done.context("no address is free: see `weft status ipam`")??;
+        done.context("no address is free: see `weft network ranges`")??;
         held = obtained.all;
     }
     let own: Vec<_> = held.iter().map(|cidr| cidr.addr()).collect();

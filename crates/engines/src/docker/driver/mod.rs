@@ -114,7 +114,9 @@ pub(crate) enum PluginError {
         "weft: the router does not answer, in {0:?} now and for longer before: see `weft status` and the router's log"
     )]
     Silent(Duration),
-    #[error("weft: there was no address in {range} within {limit:?}: `weft status ipam` says why")]
+    #[error(
+        "weft: there was no address in {range} within {limit:?}: `weft network ranges` says why"
+    )]
     NoAddress { range: String, limit: Duration },
     #[error("weft: {0}{hint}", hint = hint(.0))]
     Router(#[from] CallError),
@@ -164,7 +166,7 @@ pub(crate) enum PluginError {
     #[error("weft: there is no interface for the endpoint {0}: start the container again")]
     NoEndpoint(String),
     #[error(
-        "weft: the container has {0} already, on an interface that Docker did not make, and cannot be in that subnet twice: `weft dns-add CONTAINER -h NAME` gives it a further name there"
+        "weft: the container has {0} already, on an interface that Docker did not make, and cannot be in that subnet twice: `weft dns add CONTAINER --name NAME` gives it a further name there"
     )]
     SameSubnet(weft_api::Cidr),
     #[error(

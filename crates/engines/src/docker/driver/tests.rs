@@ -487,7 +487,7 @@ async fn a_router_that_hangs_never_hangs_dockerd() {
         (
             "IpamDriver.RequestAddress",
             released(pool, ""),
-            "weft status ipam",
+            "weft network ranges",
         ),
         (
             "IpamDriver.RequestAddress",

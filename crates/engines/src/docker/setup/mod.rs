@@ -131,7 +131,7 @@ pub fn install(
             let added = resolver::add(&mut json, resolver, note.added.as_ref());
             let others = || {
                 format!(
-                    "{} has `dns` servers of yours, of which Docker would ask only the first that answers: put weft's there yourself (`weft dns-args` says which), or leave --dns out",
+                    "{} has `dns` servers of yours, of which Docker would ask only the first that answers: put weft's there yourself (`weft env --dns-args` says which), or leave --dns out",
                     file.path.display()
                 )
             };

@@ -182,7 +182,7 @@ fn an_attached_container_is_not_connected_to_the_subnet_it_is_in() {
         dockerd.endpoint("10.32.0.9/16").await;
         let message = dockerd.refused("NetworkDriver.Join", join.clone()).await;
         assert!(
-            message.contains("10.32.0.1/16") && message.contains("weft dns-add"),
+            message.contains("10.32.0.1/16") && message.contains("weft dns add"),
             "{message}"
         );
         dockerd.endpoint("10.50.0.9/16").await;

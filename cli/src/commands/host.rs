@@ -1,0 +1,254 @@
+//! `weft host`: the hosts of the network.
+
+use anyhow::bail;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use weft_api::report::{Connection, ConnectionState, Overlay, Peer, Reach, Router};
+use weft_api::types::Connect;
+use weft_wire::PeerName;
+
+use super::revoke::{self, RevokeArgs};
+use crate::caller::{Caller, Done};
+use crate::commands::launch::greeting::{is_named, outcomes};
+use crate::output::{lines, ms};
+use crate::table::{Table, or_dash};
+use crate::{status, weave_name};
+
+/// List, connect and remove hosts
+#[derive(Debug, Clone, Subcommand)]
+#[command(after_help = "\
+To take a host out of the network, run `weft reset` on it.
+
+Examples:
+  weft host list            all hosts, and how each is reached
+  weft host connect host3
+  weft host remove host3    host3 is permanently gone")]
+pub enum HostCommand {
+    /// List all hosts, including those that are down
+    #[command(visible_alias = "ls")]
+    List,
+    /// Connect to more hosts
+    ///
+    /// Waits up to 3 seconds and prints the outcome. The router keeps trying until they answer, also after a restart.
+    #[command(alias = "add")]
+    Connect(ConnectArgs),
+    /// Undo `connect`; open connections stay up
+    Forget(ForgetArgs),
+    /// Remove hosts that are permanently gone, and take over their addresses
+    ///
+    /// Use this only if the host's containers and state directory will never come back. If they do, its containers
+    /// lose the addresses that were given out again. Without this command, a dead host is removed after a day.
+    #[command(visible_alias = "rm", alias = "delete")]
+    Remove(RemoveArgs),
+    Revoke(RevokeArgs),
+}
+
+/// Arguments of `host connect`.
+#[derive(Debug, Clone, Args)]
+pub struct ConnectArgs {
+    /// Forget all hosts that were given before
+    #[arg(long)]
+    pub replace: bool,
+    /// Hosts, as NAME or ADDRESS, with :PORT if that differs from this host's
+    #[arg(value_name = "HOST", required = true, value_delimiter = ',')]
+    pub peers: Vec<String>,
+}
+
+/// Arguments of `host forget`.
+#[derive(Debug, Clone, Args)]
+pub struct ForgetArgs {
+    /// Hosts, as they were given to `launch` or `connect`
+    #[arg(value_name = "HOST", required = true, value_delimiter = ',')]
+    peers: Vec<String>,
+}
+
+/// Arguments of `host remove`.
+#[derive(Debug, Clone, Args)]
+pub struct RemoveArgs {
+    /// Names or ids of hosts that are down
+    #[arg(value_name = "HOST", required = true)]
+    peers: Vec<String>,
+}
+
+pub(super) async fn run(caller: &mut Caller, what: HostCommand) -> Done {
+    match what {
+        HostCommand::List => list(caller).await,
+        HostCommand::Connect(args) => connect(caller, args).await,
+        HostCommand::Forget(args) => forget(caller, args).await,
+        HostCommand::Remove(args) => remove(caller, &args).await,
+        HostCommand::Revoke(args) => revoke::run(caller, args).await,
+    }
+}
+
+/// A host, or an address at which one is expected.
+#[derive(Debug, Default, Serialize)]
+struct Host {
+    name: String,
+    /// None if it has never answered.
+    id: Option<PeerName>,
+    /// `self`, `up`, `down` or `connecting`.
+    state: &'static str,
+    address: Option<String>,
+    /// `encrypted`, `fastdp` or `via HOST`.
+    transport: Option<String>,
+    rtt_us: Option<u64>,
+    mtu: Option<u16>,
+    version: Option<String>,
+    /// What is wrong with the connection.
+    note: Option<String>,
+}
+
+pub(super) async fn list(caller: &mut Caller) -> Done {
+    let hosts = hosts(&caller.client.status().await?.router);
+    caller.list(&hosts, &table(&hosts))
+}
+
+fn hosts(router: &Router) -> Vec<Host> {
+    let targets = router.target_status.iter();
+    let strangers = targets.filter(|target| {
+        let is_known = |peer: &Peer| Some(peer.name) == target.peer;
+        !target.ourselves && !router.peers.iter().any(is_known)
+    });
+    let strangers = strangers.map(|target| Host {
+        name: target.target.clone(),
+        state: "connecting",
+        note: Some(target.info.clone()).filter(|info| !info.is_empty()),
+        ..Host::default()
+    });
+    let known = router.peers.iter().map(|peer| host(router, peer));
+    let mut hosts: Vec<Host> = known.chain(strangers).collect();
+    hosts.sort_by(|a, b| a.name.cmp(&b.name));
+    hosts
+}
+
+fn host(router: &Router, peer: &Peer) -> Host {
+    let connections = router.connections.iter();
+    let best = connections
+        .filter(|connection| connection.peer == Some(peer.name))
+        .min_by_key(|connection| connection.state);
+    let live = best.filter(|connection| connection.state == ConnectionState::Established);
+    let (state, transport) = match peer.reachable {
+        Reach::Us => ("self", None),
+        Reach::Direct => ("up", live.map(|live| transport(live).to_owned())),
+        Reach::Via(hop) => ("up", Some(format!("via {}", router.host_name(hop)))),
+        Reach::Unreachable => ("down", None),
+    };
+    // The port of an inbound connection is not the one that the host listens on.
+    let ip = |connection: &Connection| match connection.address.parse::<std::net::SocketAddr>() {
+        Ok(address) => address.ip().to_string(),
+        Err(_) => connection.address.clone(),
+    };
+    Host {
+        name: router.host_name(peer.name),
+        id: Some(peer.name),
+        state,
+        address: best.map(ip),
+        transport,
+        rtt_us: live.and_then(|live| live.rtt_us),
+        mtu: live.and_then(|live| live.mtu),
+        version: peer.version.clone(),
+        note: best
+            .map(|connection| connection.info.clone())
+            .filter(|info| !info.is_empty()),
+    }
+}
+
+/// What carries the traffic of an established connection.
+pub(super) fn transport(connection: &Connection) -> &'static str {
+    match connection.overlay {
+        Some(Overlay::Fastdp) => "fastdp",
+        Some(Overlay::Udp) | None => "encrypted",
+    }
+}
+
+fn table(hosts: &[Host]) -> Table {
+    let row = |host: &Host| {
+        let cells = vec![
+            host.name.clone(),
+            host.state.to_owned(),
+            or_dash(host.address.as_ref()),
+            or_dash(host.transport.as_ref()),
+            or_dash(host.rtt_us.map(|rtt| ms(rtt).replace(' ', ""))),
+            or_dash(host.mtu),
+            or_dash(host.version.as_ref()),
+        ];
+        (cells, Vec::from_iter(host.note.clone()))
+    };
+    let headings = &[
+        "NAME",
+        "STATE",
+        "ADDRESS",
+        "TRANSPORT",
+        "RTT",
+        "MTU",
+        "VERSION",
+    ];
+    Table::with_notes(headings, hosts.iter().map(row))
+}
+
+/// Makes the router dial peers, and reports whether they answer.
+pub(super) async fn connect(caller: &mut Caller, args: ConnectArgs) -> Done {
+    let (targets, replace) = (args.peers.clone(), args.replace);
+    caller.client.connect(&Connect { targets, replace }).await?;
+    let outcomes = outcomes(&caller.client, &args.peers).await?;
+    caller.explain(&outcomes);
+    Ok(())
+}
+
+pub(super) async fn forget(caller: &mut Caller, ForgetArgs { peers }: ForgetArgs) -> Done {
+    let known = caller.client.status().await?.router.target_status;
+    for peer in &peers {
+        let named = std::slice::from_ref(peer);
+        if !known.iter().any(|target| is_named(target, named)) {
+            let note = format!(
+                "{peer} was not among the hosts to connect to: `weft debug connections` lists them"
+            );
+            caller.output.note(&note);
+        }
+    }
+    Ok(caller.client.forget(peers).await?)
+}
+
+/// Tries every peer, even if an earlier one fails.
+pub(super) async fn remove(caller: &mut Caller, RemoveArgs { peers }: &RemoveArgs) -> Done {
+    #[derive(Serialize)]
+    struct TakenOver<'a> {
+        peer: &'a str,
+        addresses: u64,
+    }
+    let mut taken = Vec::new();
+    for peer in peers {
+        match caller.client.take_over(peer).await {
+            Ok(answer) => taken.push(TakenOver {
+                peer,
+                addresses: answer.addresses,
+            }),
+            Err(error) if weave_name::is_called() && error.is_not_found() => {
+                taken.push(TakenOver { peer, addresses: 0 });
+            }
+            Err(error) if peers.len() == 1 => return Err(error.into()),
+            Err(error) => caller.output.error(&error.to_string(), error.hint()),
+        }
+    }
+    let line = |taken: &TakenOver<'_>| {
+        let count = status::count(taken.addresses);
+        format!("{count} IPs taken over from {}", taken.peer)
+    };
+    caller.show(&taken, |taken| lines(taken.iter().map(line)))?;
+    let (failed, asked) = (peers.len() - taken.len(), peers.len());
+    if failed > 0 {
+        bail!("{failed} of {asked} peers could not be taken over");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{assert_snapshot, busy};
+
+    #[test]
+    fn each_host_is_one_line_with_what_is_wrong_below_it() {
+        assert_snapshot("host-list.txt", &table(&hosts(&busy().router)).text(true));
+    }
+}

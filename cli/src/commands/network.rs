@@ -1,0 +1,141 @@
+//! `weft network`: networks, address ranges and their owners.
+
+use clap::{Args, Subcommand};
+use weft_api::report::{Ipam, Network, Owner};
+use weft_api::{Cidr, Report};
+use weft_wire::{NetworkKey, PeerName};
+
+use crate::caller::{Caller, Done};
+use crate::output::{joined, lines};
+use crate::status;
+use crate::table::{Table, or_dash};
+
+/// List networks, and manage address ranges
+#[derive(Debug, Clone, Subcommand)]
+#[command(after_help = "\
+A network exists while containers use it: `weft attach --network NAME` creates one.
+
+Examples:
+  weft network ranges                      which host owns how many addresses
+  weft network remove-range 10.50.0.0/16")]
+pub enum NetworkCommand {
+    /// List the networks, and the hosts that are in each
+    #[command(visible_alias = "ls")]
+    List,
+    /// List the address ranges, each host's share, and requests that wait
+    Ranges,
+    /// Remove address ranges that no container uses
+    ///
+    /// A range created by `net:SUBNET` or by Docker is removed by itself a day after its last use. One from
+    /// --ipalloc-range is removed once no host is launched with it.
+    #[command(visible_alias = "rm", aliases = ["remove", "delete"])]
+    RemoveRange(RemoveRangeArgs),
+    /// Wait until the hosts have divided the address range among them
+    ///
+    /// Run it once on a new network if the first container must not wait for that.
+    Wait,
+}
+
+/// Arguments of `network remove-range`.
+#[derive(Debug, Clone, Args)]
+pub struct RemoveRangeArgs {
+    /// Address ranges, as `weft network ranges` lists them
+    #[arg(value_name = "SUBNET", required = true)]
+    ranges: Vec<Cidr>,
+}
+
+pub(super) async fn run(caller: &mut Caller, what: NetworkCommand) -> Done {
+    match what {
+        NetworkCommand::List => {
+            let report = caller.client.status().await?;
+            caller.list(&report.networks, &networks(&report))
+        }
+        NetworkCommand::Ranges => ranges(caller).await,
+        NetworkCommand::RemoveRange(args) => remove_range(caller, args).await,
+        NetworkCommand::Wait => wait(caller).await,
+    }
+}
+
+/// A network as `weft attach --network NAME` takes it.
+pub(super) fn name(key: &NetworkKey) -> String {
+    match key {
+        NetworkKey::Name(name) => name.to_string(),
+        NetworkKey::Default | NetworkKey::Subnet(..) | NetworkKey::Swarm(_) => key.to_string(),
+    }
+}
+
+fn networks(report: &Report) -> Table {
+    let row = |network: &Network| {
+        let members = network.peers.iter();
+        let hosts = match network.key {
+            NetworkKey::Default => "all".to_owned(),
+            _ => joined(members.map(|peer| report.router.host_name(*peer)), ","),
+        };
+        vec![name(&network.key), or_dash(network.bridge.as_ref()), hosts]
+    };
+    Table::new(
+        &["NAME", "BRIDGE", "HOSTS"],
+        report.networks.iter().map(row),
+    )
+}
+
+async fn ranges(caller: &mut Caller) -> Done {
+    let report = caller.client.status().await?;
+    let pools: Vec<&Ipam> = report.all_pools().collect();
+    let with_headings = caller.output.is_terminal();
+    let host = |peer: &PeerName, _: &str| report.router.host_name(*peer);
+    Ok(caller.output.show(&pools, |pools, paint| {
+        let notes = pools
+            .iter()
+            .flat_map(|pool| status::pool_notes(pool, paint, &host));
+        shares(&report).text(with_headings) + &lines(notes)
+    })?)
+}
+
+fn shares(report: &Report) -> Table {
+    let of_pool = |pool: &Ipam| {
+        let row = |owner: &Owner| {
+            vec![
+                pool.range.to_string(),
+                report.router.host_name(owner.peer),
+                status::count(owner.addresses),
+                format!("{}.{}%", owner.permille / 10, owner.permille % 10),
+                if owner.reachable { "up" } else { "down" }.to_owned(),
+            ]
+        };
+        let mut rows: Vec<_> = pool.owners.iter().map(row).collect();
+        if rows.is_empty() {
+            let range = pool.range.to_string();
+            rows.push(
+                [&range, "-", "-", "-", &pool.status]
+                    .map(str::to_owned)
+                    .into(),
+            );
+        }
+        rows
+    };
+    let headings = &["RANGE", "HOST", "ADDRESSES", "SHARE", "STATE"];
+    Table::new(headings, report.all_pools().flat_map(of_pool))
+}
+
+pub(super) async fn wait(caller: &Caller) -> Done {
+    Ok(caller.client.prime().await?)
+}
+
+pub(super) async fn remove_range(caller: &mut Caller, args: RemoveRangeArgs) -> Done {
+    for range in args.ranges {
+        caller.client.remove_pool(range).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{assert_snapshot, busy};
+
+    #[test]
+    fn shares_are_listed_by_host_name() {
+        assert_snapshot("network-ranges.txt", &shares(&busy()).text(true));
+    }
+}
