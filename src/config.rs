@@ -14,6 +14,7 @@ use weft_api::values::trimmed;
 use weft_cli::LaunchArgs;
 use weft_cli::commands::launch::FASTDP_PORT;
 use weft_cli::flag_parsers::IpallocInit;
+use weft_cli::flag_parsers::MIN_IPV6_MTU;
 use weft_desired::LinkNames;
 use weft_dns::Domain;
 use weft_engines::attach::HOST_PREFIX;
@@ -81,6 +82,10 @@ pub(crate) enum ConfigError {
     TooMany,
     #[error("--ipalloc-default-subnet without --ipalloc-range: there is nothing to allocate from")]
     NoRange,
+    #[error(
+        "--mtu {0} is too small for the range {1}: IPv6 needs at least {MIN_IPV6_MTU}. The router splits packets that a path cannot carry"
+    )]
+    MtuForIpv6(u16, Cidr),
     #[error("--trusted-subnets {0}: write it as IPv4")]
     Trusted(ApiCidr),
     #[error("--advertise-address: at most {} are allowed", PeerInfo::MAX_ADDRESSES)]
@@ -230,6 +235,12 @@ fn ipam(args: &LaunchArgs) -> Result<IpamConfig, ConfigError> {
         return Err(ConfigError::NoRange);
     }
     pools.sort_by_key(|pool| pool.is_ipv6());
+    if let Some(pool) = pools
+        .last()
+        .filter(|pool| pool.is_ipv6() && args.mesh.mtu < MIN_IPV6_MTU)
+    {
+        return Err(ConfigError::MtuForIpv6(args.mesh.mtu, *pool));
+    }
     let default_subnets = default_subnets(args.ipam.ipalloc_default_subnet, &pools)?;
     let init = match &args.ipam.ipalloc_init {
         _ if pools.is_empty() => Init::Observer,

@@ -4,6 +4,7 @@
 //! status address. A waiting request (for an address or the ring) is cancelled when its caller disconnects.
 
 mod addresses;
+mod diagnosis;
 mod gateways;
 mod policies;
 mod services;
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use axum::extract::{FromRequest, FromRequestParts, Path, State};
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
@@ -25,17 +26,18 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use weft_api::survey::Survey;
 use weft_api::{ContainerId, Report, restart, routes, types as api};
-use weft_peer::{Answer, Failure, FailureKind, Now, Origin, Peer, Pending};
+use weft_peer::{Failure, FailureKind, Now, Origin, Peer, Pending};
 use weft_router::Psk;
 use weft_wire::NetworkKey;
 
+use self::status_page::Overview;
 use self::status_page::flows::RecentFlows;
 use crate::daemon::{Ending, Handle, settings};
 use crate::handover::Successor;
 use crate::handover::gate::Gated;
 use crate::log;
+use crate::metrics::{Deployed, Format};
 
 /// After this long without an answer the router counts as stuck.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -80,6 +82,7 @@ fn control() -> Router<Handle> {
         .merge(host_routes())
         .merge(address_routes())
         .merge(container_routes())
+        .merge(diagnosis::routes())
         .merge(policies::routes())
         .merge(gateways::routes())
         .merge(services::routes())
@@ -96,7 +99,6 @@ fn host_routes() -> Router<Handle> {
     let expose = command(|peer, Body(request), _| peer.expose(&request));
     let hide = command(|peer, Body::<api::Hide>(request), _| peer.hide(request.cidr));
     Router::new()
-        .route(routes::SURVEY, get(survey))
         .route(
             routes::LOCATE,
             get(query(|peer, Segment(addr)| Ok(peer.locate(addr)))),
@@ -251,14 +253,32 @@ async fn report(daemon: &Handle) -> Reply<Report> {
     Ok(daemon.call(|daemon, now| daemon.report(now)).await?)
 }
 
-async fn brief(State(daemon): State<Handle>) -> Reply<Json<Report>> {
-    Ok(Json(status_page::brief(report(&daemon).await?)))
+async fn brief(State(daemon): State<Handle>) -> Reply<Json<Overview>> {
+    let state = || State(daemon.clone());
+    Ok(Json(Overview::new(
+        report(&daemon).await?,
+        diagnosis::containers(state()).await?.0,
+        services::list(state()).await?.0,
+        gateways::list(state()).await?.0,
+        policies::policies(state()).await?.0,
+    )))
 }
 
-async fn metrics(State(daemon): State<Handle>) -> Reply<Response> {
-    let text = daemon.call(|daemon, now| daemon.metrics(now)).await?;
-    let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    Ok(([(header::CONTENT_TYPE, kind)], text).into_response())
+async fn metrics(State(daemon): State<Handle>, headers: HeaderMap) -> Reply<Response> {
+    let deployed = Deployed {
+        services: services::list(State(daemon.clone())).await?.0.services,
+        gateways: gateways::list(State(daemon.clone())).await?.0.gateways,
+        denied: policies::denied_totals(&daemon).await?,
+    };
+    let text = daemon
+        .call(move |daemon, now| daemon.metrics(&deployed, now))
+        .await?;
+    let format = Format::wanted(&headers);
+    let headers = [
+        (header::CONTENT_TYPE, format.content_type()),
+        (header::VARY, "Accept"),
+    ];
+    Ok((headers, format.convert(text)).into_response())
 }
 
 /// Healthy means only that the event loop responds.
@@ -274,18 +294,6 @@ async fn ready(State(daemon): State<Handle>) -> Reply<&'static str> {
     {
         Some(why) => Err(Failure::unavailable(why).into()),
         None => Ok("ready\n"),
-    }
-}
-
-async fn survey(State(daemon): State<Handle>) -> Reply<Json<Survey>> {
-    match daemon
-        .request(|daemon, now| daemon.peer.survey(now))
-        .await?
-    {
-        ((), Answer::Survey(survey, _)) => Ok(Json(survey)),
-        ((), Answer::Done | Answer::Address(_)) => {
-            Err(Failure::unavailable("the survey has no result").into())
-        }
     }
 }
 

@@ -92,7 +92,7 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
     let weak = weak.chain(password.as_ref().and_then(quoted));
     let weak = weak.map(str::to_owned).chain(exposure(args));
     let forgotten = last.and_then(|last| forgotten(&last.missing(&args.settings)));
-    let warnings: Vec<String> = weak.chain(forgotten).collect();
+    let warnings: Vec<String> = weak.chain(forgotten).chain(confinement(args)).collect();
     if args.foreground {
         let json = args.log_format == LogFormat::Json;
         let places = log_places(global, args).map(|dir| dir.join(LOG));
@@ -288,6 +288,16 @@ fn quoted(password: &Password) -> Option<&'static str> {
     ['"', '\''].into_iter().any(is_between).then_some(
         "the password begins and ends with a quotation mark, which is taken for a part of it: hosts that read it without are refused. In a file for `docker run --env-file`, write it without quotation marks.",
     )
+}
+
+/// A warning if every socket of this process is bound to one device, as under `ip vrf exec`.
+fn confinement(args: &LaunchArgs) -> Option<String> {
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::DGRAM, None).ok()?;
+    let device = socket.device().ok()?.filter(|_| !args.dns.no_dns)?;
+    Some(format!(
+        "all sockets of this router are bound to the VRF {}, so containers resolve no names: launch it outside the VRF, or with --no-dns",
+        String::from_utf8_lossy(&device)
+    ))
 }
 
 /// A warning about settings of the last run that were not given this time.

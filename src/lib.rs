@@ -6,6 +6,7 @@
 //! | [`restart`], `handover`, `revival` | `weft restart`, how one router takes over from another, and the start after a crash |
 //! | `daemon` | the event loop, which runs the peer, and TCP under its control connections |
 //! | `http`, `metrics` | the API's server side, and the status page |
+//! | `inspection` | what this host sees of a container, for `weft trace` |
 //! | [`state`], `survivors`, `machine_identity` | what survives a restart; `weft state` |
 //! | `resolver` | DNS sockets and upstream servers |
 //! | `kubernetes` | what the API server says, as input for the peer |
@@ -22,6 +23,7 @@ mod daemon;
 mod docker_sockets;
 mod handover;
 mod http;
+mod inspection;
 mod kubernetes;
 pub mod launch;
 mod listeners;

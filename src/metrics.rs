@@ -3,29 +3,41 @@
 //! Values are read at scrape time, from the report that `weft status` shows and from the data plane's counters. Nothing
 //! is counted twice, and the hot path does not depend on this file.
 
+mod denials;
+mod format;
 mod weave;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::resolver::Outcome;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
 use weft_api::Report;
+use weft_api::gateway::GatewayInfo;
 use weft_api::report::{ConnectionState, Known, Overlay, Owner, Reach};
+use weft_api::service::ServiceStatus;
+use weft_dataplane::{Counters, Traffic};
 use weft_peer::DatapathChanges;
+use weft_wire::PeerName;
 
-use weft_dataplane::Counters;
+pub(crate) use self::denials::{Denials, Totals};
+pub(crate) use self::format::Format;
+use crate::resolver::Outcome;
+
+/// How many neighbours get series of their own. With `--conn-limit 0` there may be thousands.
+const MAX_PEERS: usize = 256;
 
 type Labels = Vec<(&'static str, String)>;
 
 /// Counters that are not part of the report.
 pub(crate) struct Counts<'a> {
     pub(crate) data: &'a Counters,
+    /// The totals of each connection.
+    pub(crate) traffic: Vec<(PeerName, Traffic)>,
     /// Connections that ended after they were established.
     pub(crate) terminations: u64,
     /// Pieces of relayed connections that neighbours sent too many of.
@@ -45,9 +57,24 @@ pub(crate) struct Counts<'a> {
     pub(crate) queries: Vec<(Outcome, u64)>,
 }
 
+/// What users have deployed, which is examined outside the event loop.
+pub(crate) struct Deployed {
+    pub(crate) services: Vec<ServiceStatus>,
+    pub(crate) gateways: Vec<GatewayInfo>,
+    pub(crate) denied: Totals,
+}
+
 /// All metrics in OpenMetrics text.
-pub(crate) fn render(report: &Report, counts: &Counts<'_>) -> String {
+pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) -> String {
     let mut page = Page::new("weft");
+    page.gauges(
+        "build_info",
+        "The router's version",
+        "version",
+        [(&report.version, 1)],
+    );
+    objects(&mut page, report, deployed);
+    neighbours(&mut page, report, &counts.traffic);
     mesh(&mut page, report, counts.terminations);
     page.gauge(
         "ready",
@@ -109,6 +136,100 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>) -> String {
 /// The last line of a page.
 const END: &str = "# EOF\n";
 
+fn objects(page: &mut Page, report: &Report, deployed: &Deployed) {
+    let services = deployed.services.iter().map(|status| &status.info);
+    page.gauges(
+        "service_backends",
+        "Healthy containers that a service sends connections to",
+        "service",
+        services.map(|info| (&info.service.name, info.backend_count())),
+    );
+    let carriers = deployed.gateways.iter();
+    let carriers =
+        carriers.map(|info| (&info.gateway.name, info.carrier.as_ref().map(|by| by.peer)));
+    page.gauges(
+        "gateway_active",
+        "1 while some host carries a gateway",
+        "gateway",
+        carriers
+            .clone()
+            .map(|(name, by)| (name, u8::from(by.is_some()))),
+    );
+    page.gauges(
+        "gateway_local",
+        "1 while this host carries a gateway",
+        "gateway",
+        carriers.map(|(name, by)| (name, u8::from(by == Some(report.router.name)))),
+    );
+    page.gauge("policies", "Network policies in force", report.policies);
+    let denied = deployed
+        .denied
+        .iter()
+        .map(|((policy, direction), packets)| {
+            (
+                vec![("policy", policy.clone()), ("direction", direction.clone())],
+                *packets,
+            )
+        });
+    page.labelled_counters(
+        "policy_denied_packets",
+        "Packets that this host dropped, for each policy that isolates the container",
+        denied,
+    );
+}
+
+fn neighbours(page: &mut Page, report: &Report, traffic: &[(PeerName, Traffic)]) {
+    let router = &report.router;
+    let labels = |peer: PeerName| vec![("peer", router.host_name(peer)), ("id", peer.to_string())];
+    let traffic = traffic.iter().take(MAX_PEERS);
+    let traffic: Vec<_> = traffic
+        .map(|(peer, totals)| (labels(*peer), totals))
+        .collect();
+    let mut counter = |name, help, value: fn(&Traffic) -> u64| {
+        let series = traffic.iter();
+        page.labelled_counters(
+            name,
+            help,
+            series.map(|(labels, totals)| (labels.clone(), value(totals))),
+        );
+    };
+    counter(
+        "peer_sent_bytes",
+        "Encrypted bytes sent to a neighbour",
+        |it| it.sent_bytes,
+    );
+    counter(
+        "peer_received_bytes",
+        "Encrypted bytes received from a neighbour",
+        |it| it.received_bytes,
+    );
+    counter(
+        "peer_received_packets",
+        "Encrypted packets received from a neighbour",
+        |it| it.received_packets,
+    );
+    counter(
+        "peer_lost_packets",
+        "Encrypted packets of a neighbour that did not arrive",
+        |it| it.lost_packets,
+    );
+    let round_trips = Family::<Labels, Gauge<f64, AtomicU64>>::default();
+    let measured = router
+        .connections
+        .iter()
+        .filter_map(|c| c.peer.zip(c.rtt_us));
+    for (peer, micros) in measured.take(MAX_PEERS) {
+        round_trips
+            .get_or_create(&escaped(labels(peer)))
+            .set(micros as f64 / 1e6);
+    }
+    page.0.register(
+        "peer_rtt_seconds",
+        "Round trip of the last heartbeat to a neighbour",
+        round_trips,
+    );
+}
+
 fn mesh(page: &mut Page, report: &Report, terminations: u64) {
     let router = &report.router;
     let connections = |state| router.connections.iter().filter(move |c| c.state == state);
@@ -123,12 +244,12 @@ fn mesh(page: &mut Page, report: &Report, terminations: u64) {
         "Connections that ended after they were established",
         terminations,
     );
-    let peers = router.peers.iter();
-    let lost = peers.filter(|p| p.reachable == Reach::Unreachable).count();
-    let reached = router.peers.len() - lost;
+    let is_lost = |(.., reach): &(_, _, Reach)| *reach == Reach::Unreachable;
+    let lost = router.hosts().filter(is_lost).count();
+    let reached = router.hosts().count() - lost;
     page.gauges(
         "peers",
-        "Known peers, ourselves among them",
+        "Hosts of the network, this one included",
         "state",
         [("reachable", reached), ("unreachable", lost)],
     );
@@ -345,7 +466,7 @@ impl Page {
     ) {
         let family = Family::<Labels, Gauge>::default();
         for (value, count) in counts {
-            let labels = vec![(label, value.to_string())];
+            let labels = escaped(vec![(label, value.to_string())]);
             family.get_or_create(&labels).set(number(count));
         }
         self.0.register(name, help, family);
@@ -359,10 +480,21 @@ impl Page {
         label: &'static str,
         counts: impl IntoIterator<Item = (&'a str, u64)>,
     ) {
+        let series = counts.into_iter();
+        let series = series.map(|(value, count)| (vec![(label, value.to_owned())], count));
+        self.labelled_counters(name, help, series);
+    }
+
+    /// One counter for each set of labels.
+    fn labelled_counters(
+        &mut self,
+        name: &str,
+        help: &str,
+        series: impl Iterator<Item = (Labels, u64)>,
+    ) {
         let family = Family::<Labels, Counter>::default();
-        for (value, count) in counts {
-            let labels = vec![(label, value.to_owned())];
-            family.get_or_create(&labels).inc_by(count);
+        for (labels, count) in series {
+            family.get_or_create(&escaped(labels)).inc_by(count);
         }
         self.0.register(name, help, family);
     }
@@ -375,6 +507,17 @@ impl Page {
             Err(_) => END.to_owned(),
         }
     }
+}
+
+/// The encoder writes label values as they are, and other hosts choose their own nicknames.
+fn escaped(mut labels: Labels) -> Labels {
+    for (_, value) in &mut labels {
+        *value = value
+            .replace('\\', r"\\")
+            .replace('"', r#"\""#)
+            .replace('\n', r"\n");
+    }
+    labels
 }
 
 /// What these peers own together. One peer's share of an IPv6 pool alone can fill 64 bits.
@@ -400,6 +543,17 @@ mod tests {
             reachable: false,
         };
         assert_eq!(number(addresses([&owner, &owner].into_iter())), i64::MAX);
+    }
+
+    #[test]
+    fn a_nickname_cannot_break_the_page() {
+        let mut page = Page::new("weft");
+        page.gauges("x", "Help", "peer", [("a\"\\\nb", 1)]);
+        assert!(
+            page.text().contains(r#"weft_x{peer="a\"\\\nb"} 1"#),
+            "{}",
+            page.text()
+        );
     }
 
     #[test]

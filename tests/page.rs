@@ -1,4 +1,4 @@
-//! `cargo xtask page`: the status page in headless Chromium, with made-up reports of 1 to 1,000 hosts.
+//! `cargo xtask page`: the status page in headless Chromium, with made-up reports of up to 1,000 hosts.
 //!
 //! Screenshots are left in `target/tmp`, for people to look at.
 #![allow(clippy::unwrap_used, reason = "all of this is test")]
@@ -20,20 +20,39 @@ const DARK: &str = "--blink-settings=preferredColorScheme=0";
 const LIGHT: &str = "--blink-settings=preferredColorScheme=1";
 
 #[test]
-fn it_shows_few_hosts_and_many_with_the_unreachable_ones_first() {
-    for (hosts, scheme, summary) in [
-        (1, LIGHT, "0 of 0 other hosts reached"),
-        (12, DARK, "11 of 11 other hosts reached"),
-        (1000, LIGHT, "989 of 999 other hosts reached"),
+fn what_is_wrong_comes_first_among_few_hosts_and_many() {
+    for (hosts, is_broken, summary, first) in [
+        (3, false, "3 of 3 hosts up · 3 containers", ">host1<"),
+        (3, true, "2 of 3 hosts up · 2 containers", ">host3<"),
+        (1000, false, "1000 of 1000 hosts up", ">host1<"),
+        (1000, true, "990 of 1000 hosts up", ">host3<"),
     ] {
-        let picture = format!("{}/page-{hosts}.png", env!("CARGO_TARGET_TMPDIR"));
-        let server = serve(report(hosts), "");
-        let page = browse(server, &[scheme, &format!("--screenshot={picture}")]);
-        assert!(page.contains(summary), "{page}");
-        let rows = rows(&page);
-        assert_eq!(rows.len(), hosts.min(200));
-        let first = if hosts < 100 { ">host1<" } else { ">host100<" };
-        assert!(rows[0].contains(first), "{}", rows[0]);
+        for (name, scheme) in [("light", LIGHT), ("dark", DARK)] {
+            let state = if is_broken { "broken" } else { "healthy" };
+            let picture = format!(
+                "--screenshot={}/page-{hosts}-{state}-{name}.png",
+                env!("CARGO_TARGET_TMPDIR")
+            );
+            let page = browse(serve(report(hosts, is_broken), ""), &[scheme, &picture]);
+            let verdict = if is_broken {
+                ">3 problems<"
+            } else {
+                ">healthy<"
+            };
+            for text in [
+                summary,
+                verdict,
+                ">shop<",
+                ">default/db<",
+                ">office<",
+                ">web1<",
+            ] {
+                assert!(page.contains(text), "{text}: {page}");
+            }
+            let rows = rows(&page);
+            assert_eq!(rows.len(), hosts.min(200));
+            assert!(rows[0].contains(first), "{}", rows[0]);
+        }
     }
 }
 
@@ -43,7 +62,7 @@ fn one_host_of_a_thousand_is_found_by_keyboard() {
         dispatchEvent(new KeyboardEvent('keydown', { key: '/' }));
         document.execCommand('insertText', false, 'web777.');
     }, 500)";
-    let page = browse(serve(report(1000), keys), &[]);
+    let page = browse(serve(report(1000, false), keys), &[]);
     assert!(
         matches!(rows(&page)[..], [row] if row.contains(">host777<")),
         "{page}"
@@ -52,14 +71,15 @@ fn one_host_of_a_thousand_is_found_by_keyboard() {
 
 #[test]
 fn flows_are_shown_once_they_are_opened() {
-    assert!(!browse(serve(report(2), ""), &[]).contains(">5432/tcp<"));
+    assert!(!browse(serve(report(2, false), ""), &[]).contains(">5432/tcp<"));
     let picture = format!(
         "--screenshot={}/page-flows.png",
         env!("CARGO_TARGET_TMPDIR")
     );
-    let open = "setTimeout(() => document.querySelector('summary').click(), 300)";
+    let open =
+        "setTimeout(() => document.querySelectorAll('summary').forEach(one => one.click()), 300)";
     let page = browse(
-        serve(report(2), open),
+        serve(report(2, false), open),
         &["--window-size=1280,1600", &picture],
     );
     for cell in [">5432/tcp<", ">host2 is not reached<", ">in 0.31 ms<"] {
@@ -69,7 +89,7 @@ fn flows_are_shown_once_they_are_opened() {
 
 #[test]
 fn what_another_host_calls_itself_is_text() {
-    let mut report = report(2);
+    let mut report = report(2, false);
     report["router"]["peers"][1]["nickname"] = json!("<b>bold</b>");
     let page = browse(serve(report, ""), &[]);
     assert!(
@@ -78,14 +98,15 @@ fn what_another_host_calls_itself_is_text() {
     );
 }
 
-/// The report of the first of so many hosts, each with one container. Every hundredth is unreachable.
-fn report(hosts: usize) -> Value {
+/// The report of the first of so many hosts, each with one container. If it is broken, the third of every hundred is
+/// down, and with it a service and a gateway.
+fn report(hosts: usize, is_broken: bool) -> Value {
     let name = |n: usize| format!("02:00:00:00:{:02x}:{:02x}", n >> 8, n & 0xff);
+    let is_down = |n: &usize| is_broken && n % 100 == 3;
     let peer = |n: usize| {
         let reachable = match n {
             1 => json!("us"),
             2..=20 => json!("direct"),
-            _ if n % 100 == 0 => json!("unreachable"),
             _ => json!({ "via": name(2) }),
         };
         let neighbours = (1..=hosts).filter(|other| hosts <= 20 && *other != n);
@@ -95,15 +116,42 @@ fn report(hosts: usize) -> Value {
             "links": links.collect::<Value>(), "reachable": reachable,
         })
     };
-    let entry = |n: usize| {
+    let connection = |n: usize| json!({ "peer": name(n), "state": "established", "cipher": "aegis-256", "rtt_us": 400 + n, "info": "" });
+    let container = |n: usize| {
         json!({
-            "name": format!("web{n}.weft.local."), "container": format!("{n:012}"),
-            "origin": name(n), "address": format!("10.32.{}.{}", n >> 8, n & 0xff),
+            "name": format!("web{n}"), "names": [format!("web{n}"), format!("web{n}.shop")], "id": n, "network": "default",
+            "peer": name(n), "host": format!("host{n}"), "down": is_down(&n), "addresses": [format!("10.32.{}.{}", n >> 8, n & 0xff)],
         })
     };
+    let up = || (1..=hosts).filter(|n| !is_down(n));
     let mut report: Value = serde_json::from_str(REPORT).unwrap();
-    report["router"]["peers"] = (1..=hosts).map(peer).collect();
-    report["dns"]["entries"] = (1..=hosts).map(entry).collect();
+    report["router"]["peers"] = up().map(peer).collect();
+    report["router"]["down"] = (1..=hosts).filter(is_down).map(peer).collect();
+    report["router"]["connections"] = up()
+        .filter(|n| (2..=20).contains(n))
+        .map(connection)
+        .collect();
+    report["containers"] = (1..=hosts).map(container).collect();
+    report["policy_list"] = json!([{ "name": "default/db", "source": "weft", "selects": 1 }]);
+    report["services"] = json!([{
+        "service": { "name": "shop", "addresses": ["10.47.0.1/12"], "ports": [{ "port": 80, "target": 8080, "protocol": "tcp" }] },
+        "backends": ["10.32.0.3"], "trouble": [],
+    }]);
+    report["gateways"] = json!([{
+        "gateway": { "name": "office", "to": ["10.9.0.0/16"] }, "carrier": { "nickname": "host3" }, "containers": ["10.32.0.1"], "trouble": [],
+    }]);
+    report["warnings"] = json!([]);
+    if is_broken {
+        report["services"][0]["backends"] = json!([]);
+        report["services"][0]["trouble"] =
+            json!(["connections are refused: no container that runs has app=shop"]);
+        report["gateways"][0]["carrier"] = Value::Null;
+        report["gateways"][0]["trouble"] = json!(["no host carries it"]);
+        report["warnings"] = json!([
+            "host3 is down or unreachable",
+            "gateway office: no host carries it"
+        ]);
+    }
     report
 }
 

@@ -5,6 +5,7 @@
 //! peers do not.
 
 mod addresses;
+mod diagnosis;
 mod error;
 mod gateway;
 mod policy;

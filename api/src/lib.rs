@@ -1,13 +1,13 @@
 //! The API between clients and the router: HTTP/1.1 with JSON bodies on a root-only unix socket.
 //!
 //! [`types`] has the requests and responses, [`report`] the large response behind `weft status` and `weft report`,
-//! [`survey`] the status of all hosts, [`policy`] network policies, [`gateway`] gateways, [`service`] services,
+//! [`survey`] the status of all hosts, [`directory`] their containers, [`inspection`] what a host sees of one,
+//! [`policy`] network policies, [`gateway`] gateways, [`service`] services,
 //! [`bypass`] the ways round policies, [`project`] the names of Compose projects, [`restart`] the state restored to
 //! restarted containers, [`cni`] what the CNI plugin reports, and [`routes`] the paths. The server is in the root package.
 //! The client is `client`, behind the feature of that name, so that crates that only need the types open no sockets.
 //!
-//! Invariant: nothing outside this crate and `wire` is serialized; the state machines' own types are converted to these
-//! by hand at the boundary.
+//! Invariant: the API carries only these types; the state machines' own are converted to them by hand at the boundary.
 #![forbid(unsafe_code)]
 
 pub mod bypass;
@@ -15,7 +15,9 @@ mod cidr;
 #[cfg(feature = "client")]
 pub mod client;
 pub mod cni;
+pub mod directory;
 pub mod gateway;
+pub mod inspection;
 pub mod policy;
 pub mod project;
 pub mod report;

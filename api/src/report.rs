@@ -119,6 +119,9 @@ pub struct Router {
     pub connections: Vec<Connection>,
     /// All known peers, this one first.
     pub peers: Vec<Peer>,
+    /// Hosts that have been unreachable for too long to be among `peers`, and have not been removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub down: Vec<Down>,
     /// Underlay subnets whose peers may get frames in clear.
     pub trusted_subnets: Vec<Cidr>,
     /// Next hops to each reachable peer.
@@ -132,12 +135,29 @@ pub struct Router {
 }
 
 impl Router {
-    /// What people call a peer: its nickname, or its name if it has none.
-    pub fn host_name(&self, name: PeerName) -> String {
-        let peer = self.peers.iter().find(|peer| peer.name == name);
-        let peer = peer.filter(|peer| !peer.nickname.is_empty());
-        peer.map_or_else(|| name.to_string(), |peer| peer.nickname.clone())
+    /// All hosts with their nicknames and how they are reached, including those that are down.
+    pub fn hosts(&self) -> impl Iterator<Item = (PeerName, &str, Reach)> {
+        let peers = self.peers.iter();
+        let peers = peers.map(|peer| (peer.name, peer.nickname.as_str(), peer.reachable));
+        let down = self.down.iter();
+        peers.chain(down.map(|host| (host.name, host.nickname.as_str(), Reach::Unreachable)))
     }
+
+    /// What people call a host: its nickname, or its name if it has none.
+    pub fn host_name(&self, name: PeerName) -> String {
+        let is_it = |&(peer, nickname, _): &(_, &str, _)| peer == name && !nickname.is_empty();
+        let host = self.hosts().find(is_it);
+        host.map_or_else(|| name.to_string(), |(_, nickname, _)| nickname.to_owned())
+    }
+}
+
+/// A host that is down.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Down {
+    /// Its permanent name.
+    pub name: PeerName,
+    /// Its nickname; empty if that is not known, or another host has taken it.
+    pub nickname: String,
 }
 
 /// The connection status of a target.

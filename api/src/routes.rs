@@ -12,7 +12,10 @@ use weft_wire::NetworkKey;
 
 use crate::ContainerId;
 #[cfg(doc)]
-use crate::{Report, gateway::*, policy::*, restart::*, service::*, survey::*, types::*};
+use crate::{
+    Report, directory::*, gateway::*, inspection::*, policy::*, restart::*, service::*, survey::*,
+    types::*,
+};
 
 /// The router's default socket; root only.
 pub const DEFAULT_SOCKET: &str = "/run/weft/weft.sock";
@@ -27,6 +30,12 @@ pub const HEALTH: &str = "/healthz";
 pub const READY: &str = "/ready";
 /// `GET`: [`Survey`], within a few seconds.
 pub const SURVEY: &str = "/survey";
+/// `GET`: [`Containers`], with the labels of this host's own.
+pub const CONTAINERS: &str = "/containers";
+/// `GET`: [`Containers`], as all hosts list their own, within a few seconds.
+pub const SURVEY_CONTAINERS: &str = "/survey/containers";
+/// `POST` with [`Inspect`]: [`Inspection`], within a few seconds.
+pub const INSPECT: &str = "/inspect";
 /// `GET`: [`Located`], possibly empty.
 pub const LOCATE: &str = "/locate/{ip}";
 /// `GET`: [`Passwords`].

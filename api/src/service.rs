@@ -161,6 +161,14 @@ pub struct ServiceInfo {
     pub trouble: Vec<String>,
 }
 
+impl ServiceInfo {
+    /// How many containers serve it. Each has one address of each family.
+    pub fn backend_count(&self) -> usize {
+        let ipv4 = self.backends.iter().filter(|addr| addr.is_ipv4()).count();
+        ipv4.max(self.backends.len() - ipv4)
+    }
+}
+
 /// A [`ServiceInfo`] with the further keys that the router sends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceStatus {

@@ -10,6 +10,8 @@ use weft_wire::{ParsePeerNameError, PeerName};
 
 use crate::values::endpoint;
 
+/// The smallest MTU that carries IPv6 (RFC 8200, section 5).
+pub const MIN_IPV6_MTU: u16 = 1280;
 /// A value, or none for an empty text, `off` and `none`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OrOff<T>(pub Option<T>);

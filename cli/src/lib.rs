@@ -17,6 +17,7 @@ mod config_file;
 pub mod exit;
 pub mod flag_parsers;
 mod labels;
+mod lookup;
 mod output;
 pub mod relaunch;
 mod settings;

@@ -50,6 +50,7 @@ pub(crate) fn fresh() -> Report {
         target_status: Vec::new(),
         connections: Vec::new(),
         peers: vec![us],
+        down: Vec::new(),
         trusted_subnets: Vec::new(),
         unicast_routes: Vec::new(),
         flood_routes: Vec::new(),

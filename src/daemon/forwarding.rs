@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tracing::debug;
 use weft_dataplane::{
     Activity, ByPeer, Counters, DataPlane, Destinations, Egress, Forwarding, GotResponse, Numbers,
-    PeerRoute, Receiver, Report, Taps,
+    PeerRoute, Receiver, Report, Taps, Traffic,
 };
 use weft_linux::reconcile::Kernel;
 use weft_linux::tap::Tap;
@@ -162,6 +162,12 @@ impl Forwarder {
 
     pub(super) fn counters(&self) -> &Counters {
         self.data.counters()
+    }
+
+    /// The totals of each connection, with its peer.
+    pub(super) fn totals(&self) -> impl Iterator<Item = (PeerName, Traffic)> {
+        let sessions = self.sessions.values();
+        sessions.map(|egress| (egress.peer, egress.activity.traffic()))
     }
 
     /// Carries out a router's event; returns what the peer must learn from that, if anything.

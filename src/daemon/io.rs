@@ -11,10 +11,11 @@ use weft_linux::reconcile::Kernel;
 use weft_peer::{Answer, Effect, Ended, Failure, Input, Peer, Ticket};
 use weft_router::{ConnId, Event as RouterEvent};
 
-use super::Forwarder;
 use super::streams::Streams;
+use super::{Forwarder, Handle};
 use crate::handover::Sockets;
 use crate::handover::gate::Gate;
+use crate::inspection::inspect;
 use crate::kubernetes::Kubernetes;
 use crate::resolver::{AddressNetworks, Reach, Resolver};
 use crate::state::{Writer, neighbours};
@@ -64,6 +65,15 @@ impl Io {
                     Some((container, how))
                 });
                 return Some(Input::Ended(ended.collect()));
+            }
+            Effect::Inspect(asker, site, request) => {
+                let daemon = Handle(self.streams.inputs.clone());
+                tokio::spawn(async move {
+                    let input = Input::Inspected(asker, inspect(site, request).await.ok());
+                    daemon
+                        .call(|daemon, now| daemon.peer.handle(input, now))
+                        .await
+                });
             }
             Effect::Save(changes) => self.writer.write(*changes),
             Effect::SaveNeighbours(all) => {

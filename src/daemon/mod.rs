@@ -11,9 +11,10 @@ pub(crate) mod streams;
 mod succession;
 mod watchdog;
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 use weft_api::Report;
@@ -32,7 +33,7 @@ use crate::config::host_name;
 use crate::handover::Successor;
 use crate::kubernetes::Kubernetes;
 use crate::machine_identity::AnotherMachine;
-use crate::metrics::{self, Counts};
+use crate::metrics::{self, Counts, Denials, Deployed};
 use crate::state::Outcome;
 
 /// How often the host is sampled for what it does not report by itself, such as traffic.
@@ -49,6 +50,8 @@ pub(crate) struct Daemon {
     pub(crate) io: Io,
     /// All settings, as they were given.
     pub(crate) settings: Vec<Setting>,
+    /// Held while a scrape reads the kernel's counters, so that readings are taken in order.
+    pub(crate) denials: Arc<Mutex<Denials>>,
     sources: Sources,
     sampling: Interval,
     turns: Turns,
@@ -79,6 +82,7 @@ impl Daemon {
             peer,
             io,
             settings,
+            denials: Arc::default(),
             sources,
             sampling,
             turns: Turns::new(Instant::now()),
@@ -303,11 +307,12 @@ impl Daemon {
         report
     }
 
-    /// All metrics, as text.
-    pub(crate) fn metrics(&self, now: Now) -> String {
+    /// All metrics, as OpenMetrics text.
+    pub(crate) fn metrics(&self, deployed: &Deployed, now: Now) -> String {
         let (mesh, counters) = (self.peer.mesh(), self.peer.counters());
         let counts = Counts {
             data: self.io.forwarder.counters(),
+            traffic: self.io.forwarder.totals().collect(),
             terminations: counters.terminations,
             relayed_dropped: mesh.router().relayed_dropped(),
             turned_away: mesh.router().turned_away(),
@@ -323,6 +328,6 @@ impl Daemon {
                 .flat_map(|resolver| resolver.counters())
                 .collect(),
         };
-        metrics::render(&self.report(now), &counts)
+        metrics::render(&self.report(now), &counts, deployed)
     }
 }

@@ -39,7 +39,7 @@ const READ_BUFFER: usize = 16 * 1024;
 
 /// All open streams of this router.
 pub(crate) struct Streams {
-    inputs: mpsc::Sender<Event>,
+    pub(super) inputs: mpsc::Sender<Event>,
     own: OwnAddress,
     open: BTreeMap<ConnId, Stream>,
     dialling: BTreeMap<ConnId, JoinHandle<()>>,

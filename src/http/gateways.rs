@@ -30,7 +30,7 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::GATEWAY_ROUTES, get(container_routes))
 }
 
-async fn list(State(daemon): State<Handle>) -> Reply<Json<api::Gateways>> {
+pub(super) async fn list(State(daemon): State<Handle>) -> Reply<Json<api::Gateways>> {
     let all = |view: &GatewayView| view.gateways.iter().map(|one| info(one, view)).collect();
     Ok(Json(api::Gateways {
         gateways: daemon.examine(Peer::gateway_view, all).await?,

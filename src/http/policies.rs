@@ -29,6 +29,7 @@ use super::{Body, Reply, Segment, command};
 use crate::clock::now;
 use crate::daemon::{Daemon, Handle};
 use crate::kubernetes::{PodRef, with_attachment};
+use crate::metrics::Totals;
 
 pub(super) fn routes() -> Router<Handle> {
     let remove = command(|peer, Segment::<String>(id), now| peer.remove(Kind::Policy, &id, now));
@@ -86,7 +87,7 @@ async fn set_labels(
     Ok(Json(daemon.request(set).await?.0))
 }
 
-async fn policies(State(daemon): State<Handle>) -> Reply<Json<api::Policies>> {
+pub(super) async fn policies(State(daemon): State<Handle>) -> Reply<Json<api::Policies>> {
     let examine = |view: &PolicyView| api::Policies {
         policies: infos(view, &view.policies),
         trouble: view.trouble.clone(),
@@ -237,6 +238,18 @@ async fn denied_traffic(State(daemon): State<Handle>) -> Reply<Json<api::DeniedT
     Ok(Json(api::DeniedTraffic { flows }))
 }
 
+/// How many packets each policy has denied on this host.
+pub(super) async fn denied_totals(daemon: &Handle) -> Reply<Totals> {
+    let denials = daemon.call(|daemon, _| daemon.denials.clone()).await?;
+    let mut denials = denials.lock().await;
+    let flows = denied_traffic(State(daemon.clone())).await?.0.flows;
+    let names = |view: &PolicyView| {
+        let policies = view.policies.iter();
+        policies.map(|one| one.policy.id.to_string()).collect()
+    };
+    Ok(denials.update(flows, &daemon.examine(Peer::policy_view, names).await?))
+}
+
 /// The elements of a set of each family.
 async fn elements(sets: [&'static str; 2]) -> Result<Vec<Element>, Failure> {
     // Without policies there are no such sets.
@@ -250,6 +263,9 @@ async fn elements(sets: [&'static str; 2]) -> Result<Vec<Element>, Failure> {
 
 /// What denies a connection opened by each of these packets, wherever its endpoints are.
 fn denials(view: &PolicyView, packets: &[Packet]) -> Vec<Vec<api::DeniedBy>> {
+    if packets.is_empty() {
+        return Vec::new();
+    }
     let ends: BTreeSet<IpAddr> = packets
         .iter()
         .flat_map(|packet| [packet.from, packet.to])

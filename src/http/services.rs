@@ -1,6 +1,6 @@
 //! API handlers for services.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use weft_api::{Cidr, ContainerId, routes, service as api};
 use weft_desired::policy::Labels;
 use weft_desired::service::{Service, balance, check, overshadowed};
 use weft_gossip::Kind;
-use weft_peer::{Answer, Failure, Followed, Peer, ServiceState, ServiceView};
+use weft_peer::{Failure, Followed, Peer, ServiceState, ServiceView};
 
 use super::gateways::{CARRY_TIMEOUT, PROBE_DELAY};
-use super::{Body, Reply, Segment, addresses, command};
+use super::{Body, Reply, Segment, addresses, command, diagnosis};
 use crate::daemon::Handle;
 
 /// How long hosts are given to follow a drain, and how often they are asked.
@@ -42,7 +42,7 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::SERVICE_CLIENT, get(client))
 }
 
-async fn list(State(daemon): State<Handle>) -> Reply<Json<api::ServiceStatuses>> {
+pub(super) async fn list(State(daemon): State<Handle>) -> Reply<Json<api::ServiceStatuses>> {
     let all = |view: &ServiceView| view.services.iter().map(|one| status(one, view)).collect();
     Ok(Json(api::ServiceStatuses {
         services: daemon.examine(Peer::service_view, all).await?,
@@ -247,12 +247,11 @@ async fn hosts_behind(
     addresses: &[IpAddr],
     counts_older: bool,
 ) -> Result<Vec<String>, Failure> {
-    let ((), Answer::Survey(survey, mut followed)) = daemon
-        .request(|daemon, now| daemon.peer.survey(now))
-        .await?
-    else {
-        return Err(Failure::unavailable("the survey has no result"));
-    };
+    let (survey, answers) = diagnosis::ask(daemon, Peer::survey).await?;
+    let mut followed: BTreeMap<_, _> = answers
+        .into_iter()
+        .filter_map(|(peer, details)| Some((peer, details.followed?)))
+        .collect();
     let (name, own) = daemon
         .query(|peer| (peer.config().name, peer.followed()))
         .await?;

@@ -23,14 +23,19 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use serde::Serialize;
 use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
+use weft_api::directory::{Container, Containers};
+use weft_api::gateway::Gateways;
+use weft_api::policy::{Policies, Source};
+use weft_api::service::ServiceStatuses;
 use weft_api::{Report, report, routes};
-
 use weft_peer::Failure;
 
 use super::Refusal;
+use crate::metrics::Format;
 
 /// Connections at once; each holds a descriptor and some kilobytes.
 const MAX_CONNECTIONS: usize = 64;
@@ -56,8 +61,57 @@ pub(crate) async fn page_for_people() -> Response {
     (headers, PAGE).into_response()
 }
 
+/// All that the page shows, except flows.
+#[derive(Serialize)]
+pub(crate) struct Overview {
+    #[serde(flatten)]
+    report: Report,
+    containers: Vec<Container>,
+    #[serde(flatten)]
+    services: ServiceStatuses,
+    #[serde(flatten)]
+    gateways: Gateways,
+    /// The report has `policies`, which is their number.
+    policy_list: Vec<PolicySummary>,
+}
+
+#[derive(Serialize)]
+struct PolicySummary {
+    name: String,
+    source: Source,
+    /// How many addresses it selects.
+    selects: usize,
+}
+
+impl Overview {
+    /// Leaves out the containers' labels and the policies' rules, since anybody on the host may read this.
+    pub(crate) fn new(
+        report: Report,
+        Containers { mut containers }: Containers,
+        services: ServiceStatuses,
+        gateways: Gateways,
+        policies: Policies,
+    ) -> Self {
+        for container in &mut containers {
+            (container.labels, container.port) = (None, None);
+        }
+        let policies = policies.policies.into_iter().map(|policy| PolicySummary {
+            name: policy.name,
+            source: policy.source,
+            selects: policy.containers.len(),
+        });
+        Self {
+            report: brief(report),
+            containers,
+            services,
+            gateways,
+            policy_list: policies.collect(),
+        }
+    }
+}
+
 /// What the page shows of a report: of a thousand hosts the rest would be megabytes every few seconds.
-pub(crate) fn brief(report: Report) -> Report {
+fn brief(report: Report) -> Report {
     let mut router = report.router;
     if router.peers.len() > MOST_LINKED {
         router.peers.iter_mut().for_each(|peer| peer.links.clear());
@@ -161,7 +215,9 @@ struct Answer {
 async fn recent(State(recent): State<Recent>, request: Request, next: Next) -> Response {
     // No answer depends on what a query says, but one may be refused for having any.
     let mark = request.uri().query().map_or("", |_| "?");
-    let page = format!("{}{mark}", request.uri().path());
+    let path = request.uri().path();
+    let format = (path == routes::METRICS).then(|| Format::wanted(request.headers()));
+    let page = format!("{path}{mark} {format:?}");
     let mut answers = recent.lock().await;
     answers.retain(|(_, answer)| answer.made.elapsed() < CACHE_LIFETIME);
     if let Some((_, answer)) = answers.iter().find(|(of, _)| *of == page) {
@@ -375,6 +431,16 @@ mod tests {
     #[test]
     fn the_page_draws_connections_of_as_many_peers_as_it_is_told_them() {
         assert!(PAGE.contains(&format!("MANY = {MOST_LINKED};")));
+    }
+
+    #[test]
+    fn the_page_has_words_for_every_reason_of_a_drop() {
+        for reason in weft_router::frames::drop_reason::DropReason::ALL {
+            assert!(
+                PAGE.contains(&format!("\n  {}: ", reason.label())),
+                "{reason:?}"
+            );
+        }
     }
 
     #[tokio::test]

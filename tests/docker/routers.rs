@@ -46,7 +46,7 @@ fn containers_on_three_hosts_find_each_other_by_name_with_routers_of_both_kinds(
         "node01",
         &["docker", "exec", "-d", "app01", "sh", "-c", pings],
     );
-    let next = command_of_the_readme().replace("--name weft ", "--name next ");
+    let next = command_of_the_manual().replace("--name weft ", "--name next ");
     bed.sh("node03", &next.replace("HOST1", "node01"));
     eventually("the new container has taken over", SOON, || {
         let probe = bed.on("node03", &["docker", "exec", "next", "weft", "probe"]);
@@ -109,7 +109,7 @@ pub(crate) fn start_container(bed: &Bed, host: &str, name: &str, more: &[&str]) 
 pub(crate) fn launch_as_container(bed: &Bed, host: &str, peers: &[&str]) {
     bed.sh(
         host,
-        &command_of_the_readme().replace("HOST1", &peers.join(" ")),
+        &command_of_the_manual().replace("HOST1", &peers.join(" ")),
     );
     eventually("the router in a container answers", SOON, || {
         let status = bed.on(host, &["docker", "exec", "weft", "weft", "status"]);
@@ -118,11 +118,11 @@ pub(crate) fn launch_as_container(bed: &Bed, host: &str, peers: &[&str]) {
     });
 }
 
-/// The command by which README.md runs the router as a container.
-fn command_of_the_readme() -> String {
-    let readme = include_str!("../../README.md");
-    let begin = readme.find("docker run -d --name weft ").unwrap();
-    let command = &readme[begin..];
+/// The command by which `docs/install.md` runs the router as a container.
+fn command_of_the_manual() -> String {
+    let page = include_str!("../../docs/install.md");
+    let begin = page.find("docker run -d --name weft ").unwrap();
+    let command = &page[begin..];
     let end = command.find("HOST1\n").unwrap() + "HOST1".len();
     command[..end].replace("\\\n", " ")
 }

@@ -157,11 +157,13 @@ fn what_is_wrong_with_one_host_is_named_with_its_remedy() {
     lab.ok("c4", &["ip", "addr", "flush", "dev", "ethwe"]);
     lab.pings("c1", "c4", NOTICED);
     lab.ok("c4", &["ip", "link", "set", "ethwe", "arp", "off"]);
-    let ping = lab.exec("host1", &["weft", "ping", "c4"]).failure(1);
-    assert!(
-        ping.contains("does not answer, though frames get to host4"),
-        "{ping}"
-    );
+    eventually("it is named", NOTICED, || {
+        let ping = lab.exec("host1", &["weft", "ping", "c4"]).failure(1);
+        ensure(
+            ping.contains("does not answer, even on its own host host4"),
+            ping,
+        )
+    });
     lab.ok("c4", &["ip", "link", "set", "ethwe", "arp", "on"]);
 
     bed.relaunch(
@@ -188,10 +190,7 @@ nft add rule inet other in iifname lo accept";
     });
     bed.names("host1", &["weft rmpeer host2\n"]);
     let ping = lab.exec("host1", &["weft", "ping", "host2"]).failure(1);
-    assert!(
-        ping.contains("host2 is not reached: no route leads there"),
-        "{ping}"
-    );
+    assert!(ping.contains("host2 is down or unreachable"), "{ping}");
     lab.ok("host2", &["nft", "delete", "table", "inet", "other"]);
     bed.is_well();
 

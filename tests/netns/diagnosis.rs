@@ -1,4 +1,4 @@
-//! `weft ping`, `weft trace` and `weft check` name what is wrong, and what to do about it.
+//! `weft ping`, `weft check` and the commands of `weft debug` name what is wrong, and what to do about it.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -29,7 +29,7 @@ fn a_ping_says_which_way_leads_to_a_container_and_where_it_ends() {
     assert!(
         ping("c9")
             .failure(4)
-            .contains("no container and no host is called c9")
+            .contains("no container, service or host is called c9")
     );
     assert!(
         ping("10.32.77.77")
@@ -37,11 +37,13 @@ fn a_ping_says_which_way_leads_to_a_container_and_where_it_ends() {
             .contains("no container has the address")
     );
     silence(&lab, "c3");
-    let said = ping("c3").failure(1);
-    assert!(
-        said.contains("does not answer, though frames get to host2"),
-        "{said}"
-    );
+    eventually("the container is silent", NOTICED, || {
+        let said = ping("c3").failure(1);
+        ensure(
+            said.contains("does not answer, even on its own host host2"),
+            said,
+        )
+    });
 
     let attach = ["weft", "attach", "--network", "blue", "--name", "web"];
     lab.ok(
@@ -54,7 +56,7 @@ fn a_ping_says_which_way_leads_to_a_container_and_where_it_ends() {
         Ok::<_, String>(outcome.said)
     });
     assert!(
-        said.contains("is in the network name:blue, which this host is not in"),
+        said.contains("is in the network blue, which this host is not in"),
         "{said}"
     );
 }
@@ -265,45 +267,4 @@ fn the_status_page_has_flows_for_its_own_host_and_only_while_it_asks() {
         "{refused}"
     );
     eventually("the watch ends", NOTICED, || ensure(!is_watching(), ""));
-}
-
-#[test]
-fn a_trace_ends_where_a_container_is_not_reached() {
-    if !possible() {
-        return;
-    }
-    let lab = Lab::up("trace", 2, 1, &[]);
-    let server = lab.helper("c2", &["ports-serve"]);
-    let trace = |to: &str| lab.exec("host1", &["weft", "trace", "c1", to]);
-    let last = |to: &str| {
-        let traced = trace(to);
-        assert_eq!(traced.code, Some(1), "{traced:?}");
-        traced.printed.lines().last().unwrap().to_owned()
-    };
-    let whole = trace("c2:7001").success();
-    assert!(
-        whole.ends_with("└ TCP port 7001 accepts connections\n"),
-        "{whole}"
-    );
-    assert!(
-        whole.starts_with("host1\n├ c1 has 10.") && whole.contains("\nhost2\n"),
-        "{whole}"
-    );
-    assert!(last("c2:80").starts_with("└ ✗ nothing listens on TCP port 80"));
-    let policy = r#"echo '{ "metadata": { "name": "shut" }, "spec": {} }' | weft policy apply -"#;
-    lab.ok("host2", &["sh", "-c", policy]);
-    eventually("the policy is known", SOON, || {
-        let last = last("c2:7001");
-        ensure(last.ends_with("denied by ingress of default/shut"), last)
-    });
-    lab.ok("host2", &["weft", "policy", "remove", "shut"]);
-    drop(server);
-    silence(&lab, "c2");
-    eventually("the container is silent", SOON, || {
-        let last = last("c2");
-        ensure(
-            last.contains("does not answer, though frames get to host2"),
-            last,
-        )
-    });
 }

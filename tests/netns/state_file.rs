@@ -1,4 +1,4 @@
-//! The state file is read and mended as `docs/operating.md` says.
+//! The state file is read and mended as `docs/state.md` says.
 
 use super::support::{Lab, SOON, ensure, eventually, possible};
 

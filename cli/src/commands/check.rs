@@ -13,7 +13,7 @@ use weft_api::survey::{Host, Silence, Survey};
 
 use crate::caller::{Caller, Done, Missing, verdict};
 use crate::commands::launch::greeting::OPEN;
-use crate::flag_parsers;
+use crate::flag_parsers::{self, MIN_IPV6_MTU};
 use crate::output::{Paint, count, joined, lines};
 use crate::values::duration;
 
@@ -201,8 +201,9 @@ fn silent(host: &weft_api::survey::Silent, port: u16) -> Finding {
         nickname => nickname.to_owned(),
     };
     let problem = match host.why {
+        // Scripts take the command from this line, so it keeps its spelling.
         Silence::Unreachable => format!(
-            "no route leads there: is weft running on it, and does its firewall let TCP and UDP port {port} in? If that host is gone for good: weft rmpeer {name}"
+            "unreachable: is weft running on it, and does its firewall let TCP and UDP port {port} in? If it is permanently gone: weft rmpeer {name}"
         ),
         Silence::TooOld => "its version does not support this query: upgrade weft there".to_owned(),
         Silence::NoAnswer => "connected, but it does not answer: look at its log".to_owned(),
@@ -279,9 +280,14 @@ fn problem_between(a: &Host, b: &Host) -> Option<String> {
     let up = || up.iter().flatten();
     let wanted = a.mtu.min(b.mtu);
     if let Some(mtu) = up().filter_map(|c| c.mtu).min().filter(|mtu| *mtu < wanted) {
+        let caveat = if mtu < MIN_IPV6_MTU {
+            " unless containers use IPv6"
+        } else {
+            ""
+        };
         return Some(format!(
-            "frames of more than {mtu} bytes are split between them, because the path carries no longer packets: \
-             fix its MTU, or launch all hosts with --mtu {mtu}"
+            "packets of more than {mtu} bytes are split between them, because the path carries no longer ones: \
+             fix its MTU, or launch all hosts with --mtu {mtu}{caveat}"
         ));
     }
     let info = up().map(|c| &c.info).find(|info| !info.is_empty())?;
@@ -524,7 +530,7 @@ mod tests {
                     });
                 },
                 &["host9"],
-                "port 7000 in? If that host is gone for good: weft rmpeer host9",
+                "port 7000 in? If it is permanently gone: weft rmpeer host9",
             ),
             (
                 |s| {

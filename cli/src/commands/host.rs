@@ -3,7 +3,7 @@
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use weft_api::report::{Connection, ConnectionState, Overlay, Peer, Reach, Router};
+use weft_api::report::{Connection, ConnectionState, Overlay, Reach, Router};
 use weft_api::types::Connect;
 use weft_wire::PeerName;
 
@@ -106,8 +106,7 @@ pub(super) async fn list(caller: &mut Caller) -> Done {
 fn hosts(router: &Router) -> Vec<Host> {
     let targets = router.target_status.iter();
     let strangers = targets.filter(|target| {
-        let is_known = |peer: &Peer| Some(peer.name) == target.peer;
-        !target.ourselves && !router.peers.iter().any(is_known)
+        !target.ourselves && !router.hosts().any(|(id, ..)| Some(id) == target.peer)
     });
     let strangers = strangers.map(|target| Host {
         name: target.target.clone(),
@@ -115,19 +114,19 @@ fn hosts(router: &Router) -> Vec<Host> {
         note: Some(target.info.clone()).filter(|info| !info.is_empty()),
         ..Host::default()
     });
-    let known = router.peers.iter().map(|peer| host(router, peer));
+    let known = router.hosts().map(|(id, _, reach)| host(router, id, reach));
     let mut hosts: Vec<Host> = known.chain(strangers).collect();
     hosts.sort_by(|a, b| a.name.cmp(&b.name));
     hosts
 }
 
-fn host(router: &Router, peer: &Peer) -> Host {
+fn host(router: &Router, id: PeerName, reach: Reach) -> Host {
     let connections = router.connections.iter();
     let best = connections
-        .filter(|connection| connection.peer == Some(peer.name))
+        .filter(|connection| connection.peer == Some(id))
         .min_by_key(|connection| connection.state);
     let live = best.filter(|connection| connection.state == ConnectionState::Established);
-    let (state, transport) = match peer.reachable {
+    let (state, transport) = match reach {
         Reach::Us => ("self", None),
         Reach::Direct => ("up", live.map(|live| transport(live).to_owned())),
         Reach::Via(hop) => ("up", Some(format!("via {}", router.host_name(hop)))),
@@ -139,14 +138,18 @@ fn host(router: &Router, peer: &Peer) -> Host {
         Err(_) => connection.address.clone(),
     };
     Host {
-        name: router.host_name(peer.name),
-        id: Some(peer.name),
+        name: router.host_name(id),
+        id: Some(id),
         state,
         address: best.map(ip),
         transport,
         rtt_us: live.and_then(|live| live.rtt_us),
         mtu: live.and_then(|live| live.mtu),
-        version: peer.version.clone(),
+        version: router
+            .peers
+            .iter()
+            .find(|peer| peer.name == id)
+            .and_then(|peer| peer.version.clone()),
         note: best
             .map(|connection| connection.info.clone())
             .filter(|info| !info.is_empty()),

@@ -46,10 +46,12 @@ impl Missed {
                 missed.down.extend([host(owner.peer, &owner.nickname)]);
             }
         }
-        for peer in &report.router.peers {
-            if peer.reachable == Reach::Unreachable {
-                missed.down.extend([host(peer.name, &peer.nickname)]);
+        for (peer, nickname, reach) in report.router.hosts() {
+            if reach == Reach::Unreachable {
+                missed.down.extend([host(peer, nickname)]);
             }
+        }
+        for peer in &report.router.peers {
             if peer
                 .version
                 .as_deref()

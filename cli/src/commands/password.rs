@@ -152,7 +152,7 @@ pub fn is_of_revocation(password: &str) -> bool {
         && password.bytes().all(|byte| ALPHABET.contains(&byte))
 }
 
-fn fresh_password() -> anyhow::Result<String> {
+pub(crate) fn fresh_password() -> anyhow::Result<String> {
     let mut bits = [0; 16];
     getrandom::fill(&mut bits)
         .map_err(|error| anyhow!("the system provides no random numbers: {error}"))?;

@@ -11,8 +11,9 @@ use weft_engines::attach::health::set_health;
 use crate::caller::{Caller, Done, Missing};
 use crate::commands::missed::Missed;
 use crate::labels::{label, labels};
+use crate::lookup::Names;
 use crate::output::{count, joined};
-use crate::table::Table;
+use crate::table::{Table, or_dash};
 
 /// Balance one name and address over several containers
 ///
@@ -154,7 +155,22 @@ async fn show(caller: &mut Caller, name: &str) -> Done {
     let found = all.into_iter().find(|one| one.info.service.name == name);
     let missing =
         format!("there is no service {name}: `weft service list` lists the existing ones");
-    Ok(caller.output.json(&found.ok_or(Missing(missing))?)?)
+    let found = found.ok_or(Missing(missing))?;
+    let names = Names::read(&caller.client).await?;
+    let row = |address: &IpAddr| {
+        let container = names.container_at(*address);
+        let [name, host] = [container.map(|it| &it.name), container.map(|it| &it.host)];
+        vec![or_dash(name), address.to_string(), or_dash(host)]
+    };
+    let backends = Table::new(
+        &["BACKEND", "ADDRESS", "HOST"],
+        found.info.backends.iter().map(row),
+    );
+    let tables = [table(std::slice::from_ref(&found)), backends];
+    let with_headings = caller.output.is_terminal();
+    caller.show(&found, |_| {
+        joined(tables.iter().map(|table| table.text(with_headings)), "\n")
+    })
 }
 
 fn table(services: &[ServiceStatus]) -> Table {
@@ -170,14 +186,7 @@ fn row(status: &ServiceStatus) -> Vec<String> {
     let (info, service) = (&status.info, &status.info.service);
     let addresses = service.addresses.iter().map(|cidr| cidr.addr());
     let labels = service.labels.iter().map(|(k, v)| format!("{k}={v}"));
-    // A container has one address of each family.
-    let of_family = |is_ipv4| {
-        info.backends
-            .iter()
-            .filter(|addr| addr.is_ipv4() == is_ipv4)
-            .count()
-    };
-    let containers = count(of_family(true).max(of_family(false)), "container");
+    let containers = count(info.backend_count(), "container");
     let published = status.publish.as_ref().map(|publish| {
         let place = match (publish.address, &status.carrier) {
             (Some(addr), Some(carrier)) => format!("{addr}, carried by {}", carrier.nickname),

@@ -58,10 +58,12 @@ pub fn overview(report: &Report, paint: Paint) -> String {
 
 /// How many peers are connected, and how many containers there are.
 fn headline(report: &Report, paint: Paint) -> String {
-    let reach = report.router.peers.iter().map(|peer| peer.reachable);
-    let others = reach.filter(|reach| *reach != Reach::Us);
-    let known = others.clone().count();
-    let reached = others.filter(|reach| *reach != Reach::Unreachable).count();
+    let reach = || report.router.hosts().map(|(.., reach)| reach);
+    let others = || reach().filter(|reach| *reach != Reach::Us);
+    let known = others().count();
+    let reached = others()
+        .filter(|reach| *reach != Reach::Unreachable)
+        .count();
     let containers = report.holders().map(|holder| &holder.container);
     let containers: BTreeSet<&ContainerId> = containers
         // The host itself and gateways hold addresses, too.

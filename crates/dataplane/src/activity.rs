@@ -1,9 +1,9 @@
 //! Tracks whether frames were recently sent to a neighbour and whether it sent anything back, to distinguish a broken
-//! path from an idle one.
+//! path from an idle one. Also counts the traffic, for the metrics.
 //!
 //! Invariant: the data-plane threads write a flag only if it is not set, so a busy connection costs them one read.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 /// Traffic on one connection since the last check.
 #[derive(Debug, Default)]
@@ -12,6 +12,36 @@ pub struct Activity {
     received: AtomicBool,
     /// Checks until the path counts as lossless again.
     lossy: AtomicU8,
+    sent_bytes: OwnLine<AtomicU64>,
+    arrivals: OwnLine<Arrivals>,
+}
+
+/// Keeps what senders write and what receivers write in different cache lines.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+struct OwnLine<T>(T);
+
+#[derive(Debug, Default)]
+struct Arrivals {
+    bytes: AtomicU64,
+    packets: AtomicU64,
+    /// The packets that the neighbour has sent, judging by their counters.
+    expected: AtomicU64,
+    /// The most that were ever missing. Late packets make up for others, and a counter must not go back.
+    lost: AtomicU64,
+}
+
+/// The totals of one connection. A packet is what is sealed at once, in one datagram or several.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Traffic {
+    /// Bytes of the datagrams that were sent.
+    pub sent_bytes: u64,
+    /// Bytes of the authentic packets that arrived.
+    pub received_bytes: u64,
+    /// How many of those there were.
+    pub received_packets: u64,
+    /// How many of the neighbour's packets did not arrive.
+    pub lost_packets: u64,
 }
 
 /// How large TCP super-frames are sent over a path. Each loss the neighbour reports moves one step down this list, and
@@ -35,9 +65,42 @@ impl Activity {
         note(&self.sent);
     }
 
-    /// An authentic datagram was received.
-    pub(super) fn note_received(&self) {
+    /// Datagrams of so many bytes were sent.
+    pub(super) fn count_sent(&self, bytes: usize) {
+        self.sent_bytes.0.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// An authentic packet was received, whose counter is `ahead` of the newest one before it.
+    pub(super) fn note_received(&self, bytes: usize, ahead: u64) {
         note(&self.received);
+        // One thread receives from a neighbour, so plain writes do, and cost no lock for each packet.
+        let add = |total: &AtomicU64, more| {
+            total.store(
+                total.load(Ordering::Relaxed).wrapping_add(more),
+                Ordering::Relaxed,
+            );
+        };
+        add(&self.arrivals.0.bytes, bytes as u64);
+        add(&self.arrivals.0.packets, 1);
+        add(&self.arrivals.0.expected, ahead);
+    }
+
+    /// The totals so far.
+    pub fn traffic(&self) -> Traffic {
+        let (arrivals, read) = (&self.arrivals.0, |total: &AtomicU64| {
+            total.load(Ordering::Relaxed)
+        });
+        let (expected, received_packets) = (read(&arrivals.expected), read(&arrivals.packets));
+        let missing = expected.saturating_sub(received_packets);
+        Traffic {
+            sent_bytes: read(&self.sent_bytes.0),
+            received_bytes: read(&arrivals.bytes),
+            received_packets,
+            lost_packets: arrivals
+                .lost
+                .fetch_max(missing, Ordering::Relaxed)
+                .max(missing),
+        }
     }
 
     /// The neighbour missed some pieces of a packet.
@@ -104,15 +167,29 @@ mod tests {
     }
 
     #[test]
+    fn gaps_in_the_counters_are_losses_unless_late_packets_fill_them() {
+        let activity = Activity::default();
+        for ahead in [1, 2, 0, 1] {
+            activity.note_received(100, ahead);
+        }
+        assert_eq!(activity.traffic().lost_packets, 0);
+        activity.note_received(100, 3);
+        assert_eq!(activity.traffic().lost_packets, 2);
+        activity.note_received(100, 0);
+        let traffic = activity.traffic();
+        assert_eq!((traffic.lost_packets, traffic.received_bytes), (2, 600));
+    }
+
+    #[test]
     fn a_look_tells_what_was_since_the_last_one() {
         let activity = Activity::default();
         assert_eq!(activity.take(), None);
-        activity.note_received();
+        activity.note_received(100, 1);
         assert_eq!(activity.take(), None, "nobody waits for an answer");
         activity.note_sent();
         assert_eq!(activity.take(), Some(GotResponse(false)));
         activity.note_sent();
-        activity.note_received();
+        activity.note_received(100, 1);
         assert_eq!(activity.take(), Some(GotResponse(true)));
         assert_eq!(activity.take(), None);
     }

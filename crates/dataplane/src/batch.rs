@@ -228,6 +228,7 @@ fn send(shared: &Shared, egress: &Egress, train: &[u8], size: usize) {
     let failed = count.saturating_sub(sent.datagrams + sent.too_long);
     counters.drop(DropReason::SendFailed, failed);
     egress.activity.note_sent();
+    egress.activity.count_sent(train.len());
     if egress.session.needs_rekey() {
         shared.report(Report::RekeyDue { conn });
     }

@@ -36,8 +36,10 @@ impl Receiver {
     ) -> Result<&'m [u8], DropReason> {
         let sealed =
             pieces::join(datagrams, header.piece.size.into()).ok_or(DropReason::MalformedPacket)?;
+        let (len, before) = (sealed.len(), self.session.expected());
         let message = self.session.open_sealed(header.packet(), sealed)?;
-        self.activity.note_received();
+        self.activity
+            .note_received(len, self.session.expected() - before);
         Ok(message)
     }
 }

@@ -69,7 +69,7 @@ use weft_wire::message::{HEARTBEAT_LEN, Heartbeat, PROBE_LEN, Probe};
 use weft_wire::packet::{HEADER_LEN, OVERHEAD, ReceiverIndex, TAG_LEN};
 use weft_wire::{MacAddr, Network};
 
-pub use activity::{Activity, GotResponse};
+pub use activity::{Activity, GotResponse, Traffic};
 pub use forwarding::{ByPeer, Destinations, Egress, Forwarding, PeerRoute, Taps};
 pub use incoming::Receiver;
 use loan::Loan;

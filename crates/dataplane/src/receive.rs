@@ -156,8 +156,10 @@ impl Loop<'_> {
         let header = Header::parse(bytes).map_err(|_| DropReason::MalformedPacket)?;
         let incoming = receivers.get(header.receiver)?;
         let receiver = &mut incoming.receiver;
+        let (len, before) = (bytes.len(), receiver.session.expected());
         let message = receiver.session.open(bytes)?;
-        receiver.activity.note_received();
+        let ahead = receiver.session.expected() - before;
+        receiver.activity.note_received(len, ahead);
         let (conn, peer) = (receiver.conn, receiver.peer);
         match parse(message)? {
             message @ (Message::Unicast(..) | Message::Flood(..) | Message::SuperFrame(..)) => {

@@ -230,6 +230,13 @@ impl NameTable {
         self.remove_all(|record| record.origin == origin).len()
     }
 
+    /// The records of some peers, the primary ones first.
+    pub fn of_origins(&self, origins: &BTreeSet<PeerName>) -> Vec<&Record> {
+        let mut records = self.records_where(|record| origins.contains(&record.origin));
+        records.sort_by_key(|record| !self.is_primary(record));
+        records
+    }
+
     /// Every record, by name.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
         self.records_where(|_| true).into_iter()

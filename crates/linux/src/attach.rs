@@ -408,6 +408,10 @@ pub fn has_ipv6() -> bool {
 /// Docker disables IPv6 in a container if none of its Docker networks has it. Call this in the container's namespace.
 fn switch_ipv6_on(ifname: &str) -> Result<(), AttachError> {
     let conf = Path::new("/proc/sys/net/ipv6/conf").join(ifname);
+    // The kernel takes IPv6 off a link whose MTU is too small for it.
+    if has_ipv6() && !conf.exists() {
+        return Err(AttachError::MtuForIpv6(ifname.to_owned()));
+    }
     let disabled = conf.join("disable_ipv6");
     let failed = |source| AttachError::Ipv6 {
         ifname: ifname.to_owned(),

@@ -20,6 +20,7 @@
 //! * [`overlap`]: host routes that conflict with weft's addresses.
 //! * [`ownership`]: which links are weft's.
 //! * [`gateway_routes`]: a container's routes through gateways.
+//! * [`inside`]: what a container listens at, and its files; [`poller`]: whether it answers.
 //! * [`sandbox`]: processes in namespaces of their own, for `weft lab`.
 //! * [`busy_resources`]: waits for what an exiting router still holds.
 //! * [`descriptors`]: passes open files to a successor; [`interrupt`]: wakes a thread that waits in a system call.
@@ -47,6 +48,7 @@ pub mod files;
 pub mod forward;
 pub mod gateway_routes;
 pub mod host_lookup;
+pub mod inside;
 pub mod interrupt;
 mod link_local;
 mod links;
@@ -59,6 +61,7 @@ mod notices;
 pub mod overlap;
 pub mod ownership;
 pub mod packet;
+pub mod poller;
 pub mod ports;
 pub mod priority;
 pub mod process;

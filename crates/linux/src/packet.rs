@@ -3,6 +3,7 @@
 
 use std::io;
 use std::mem;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use nix::libc;
@@ -77,9 +78,20 @@ impl PacketReceiver {
             instruction(libc::BPF_RET | libc::BPF_K, u32::MAX),
             instruction(libc::BPF_RET | libc::BPF_K, 0),
         ];
-        let receiver = Self::listen(index, libc::ETH_P_ALL as u16, &filter)?;
+        let receiver = Self::with_outgoing(index, &filter)?;
+        socket2::SockRef::from(receiver.0.get_ref()).set_recv_buffer_size(CAPTURE_BUFFER)?;
+        Ok(receiver)
+    }
+
+    /// Begins to take the TCP segments between two sockets that come in by any link, or else those that go out. To be
+    /// called on a tokio runtime.
+    pub fn segments(from: SocketAddr, to: SocketAddr, outgoing: bool) -> io::Result<Self> {
+        Self::with_outgoing(ANY_LINK, &segment_filter(from, to, outgoing))
+    }
+
+    fn with_outgoing(index: u32, filter: &[SockFilter]) -> io::Result<Self> {
+        let receiver = Self::listen(index, libc::ETH_P_ALL as u16, filter)?;
         let socket = receiver.0.get_ref();
-        socket2::SockRef::from(socket).set_recv_buffer_size(CAPTURE_BUFFER)?;
         // A kernel without this option never ignores them.
         let _ = set_option(
             socket.as_fd(),
@@ -174,6 +186,51 @@ const JUMP_IF_SET: u16 = (libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K) as u16;
 const JUMP_IF_GREATER: u16 = (libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K) as u16;
 /// FIN, SYN and RST.
 const BEGINS_OR_ENDS: u32 = 7;
+
+/// The index that stands for all links.
+const ANY_LINK: u32 = 0;
+
+/// See [`PacketReceiver::segments`]. A segment that opens a connection has neither IP options nor extension headers.
+fn segment_filter(from: SocketAddr, to: SocketAddr, outgoing: bool) -> Vec<SockFilter> {
+    let octets = |addr: SocketAddr| match addr.ip() {
+        IpAddr::V4(ip) => ip.octets().to_vec(),
+        IpAddr::V6(ip) => ip.octets().to_vec(),
+    };
+    let (ethertype, protocol_at, source_at) = match from {
+        SocketAddr::V4(_) => (0x0800, 14 + 9, 14 + 12),
+        SocketAddr::V6(_) => (0x86dd, 14 + 6, 14 + 8),
+    };
+    // In both families the ports follow the addresses.
+    let ports = [from.port(), to.port()].map(u16::to_be_bytes).concat();
+    let ends = [octets(from), octets(to), ports].concat();
+    let words = ends
+        .chunks(4)
+        .zip((source_at..).step_by(4))
+        .map(|(word, at)| {
+            let value = word.iter().fold(0, |sum, byte| sum << 8 | u32::from(*byte));
+            (libc::BPF_W, at, value)
+        });
+    let protocol = (libc::BPF_B, protocol_at, libc::IPPROTO_TCP as u32);
+    let skip = || instruction(libc::BPF_RET | libc::BPF_K, 0);
+    let mut filter = vec![
+        instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, PACKET_TYPE),
+        either(
+            libc::PACKET_OUTGOING as u32,
+            outgoing.into(),
+            (!outgoing).into(),
+        ),
+        skip(),
+    ];
+    for (size, at, value) in [(libc::BPF_H, 12, ethertype), protocol]
+        .into_iter()
+        .chain(words)
+    {
+        let load = instruction(libc::BPF_LD | size | libc::BPF_ABS, at);
+        filter.extend([load, either(value, 1, 0), skip()]);
+    }
+    filter.push(instruction(libc::BPF_RET | libc::BPF_K, 1));
+    filter
+}
 
 /// Skips so many instructions if what was loaded is `k`, and so many if it is not.
 const fn either(k: u32, equal: u8, other: u8) -> SockFilter {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use tracing::{info, warn};
+use weft_api::inspection::Inspect;
 use weft_api::policy::{FormerLabels, SetLabels};
 use weft_api::restart::Attachment;
 use weft_api::service::SetHealth;
@@ -16,12 +17,13 @@ use weft_dns::{Domain, Filter, Name};
 use weft_gossip::Kind;
 use weft_ipam::RequestId;
 use weft_router::{Psk, Target};
-use weft_wire::NetworkKey;
+use weft_wire::{NetworkKey, PeerName};
 
 use crate::objects::password::PasswordEdit;
 use crate::objects::{Edit, service};
 use crate::outbox::{Enforce, Save};
 use crate::state::UserState;
+use crate::survey::Topic;
 use crate::{
     Answer, Failure, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways, services,
 };
@@ -342,7 +344,7 @@ impl Peer {
 
     /// Takes over the addresses of a peer that is gone for good.
     pub fn remove_peer(&mut self, peer: &str, now: Now) -> Outcome<api::TakenOver> {
-        let name = self.mesh.find_peer(peer)?;
+        let name = self.mesh.find_dead_peer(peer)?;
         if name == self.mesh.name() {
             return Err(Failure::bad("this is the peer itself")
                 .hint("to give its own addresses up, use `weft reset`"));
@@ -357,6 +359,10 @@ impl Peer {
         self.set_uptime(now);
         let addresses = convert::countable(self.mesh.ipam.take_over(name, now.instant));
         info!(peer = %name, addresses, "took over the addresses of a peer");
+        self.mesh.dismiss(name);
+        if addresses == 0 {
+            self.announce_removal(name, now);
+        }
         Ok(self.reply_when_saved(api::TakenOver { addresses }))
     }
 }
@@ -643,9 +649,32 @@ impl Peer {
 
     /// Asks all hosts for their descriptions, which the reply carries.
     pub fn survey(&mut self, now: Now) -> Outcome<()> {
+        Ok(self.ask(self.mesh.other_hosts(), None, now))
+    }
+
+    /// Asks all hosts for their containers.
+    pub fn survey_containers(&mut self, now: Now) -> Outcome<()> {
+        Ok(self.ask(self.mesh.other_hosts(), Some(Topic::Containers), now))
+    }
+
+    /// Asks the host of a remote container to look at it.
+    pub fn inspect(&mut self, request: Inspect, now: Now) -> Outcome<()> {
+        let places = self.locate(request.container).places;
+        let place = places.iter().find(|place| place.peer != self.mesh.name());
+        let place = place.ok_or_else(|| {
+            Failure::missing(format!(
+                "no container has the address {}",
+                request.container
+            ))
+        })?;
+        Ok(self.ask([place.peer].into(), Some(Topic::Inspection(request)), now))
+    }
+
+    fn ask(&mut self, hosts: BTreeSet<PeerName>, topic: Option<Topic>, now: Now) -> Pending<()> {
         let (ticket, own) = (self.outbox.ticket(), self.describe(now));
-        self.surveys.begin(ticket, own, &mut self.mesh, now);
-        Ok(ticket.with(()))
+        self.surveys
+            .begin((ticket, own), (hosts, topic), &mut self.mesh, now);
+        ticket.with(())
     }
 
     /// The first step of a clean stop: records it in the state. Wait for [`Self::is_saved`] next.

@@ -16,16 +16,15 @@ use weft_router::{ConnId, Event as RouterEvent, FastDatapathEvent};
 use weft_wire::control::RefusalReason;
 use weft_wire::{Nickname, PeerName};
 
-use crate::host_message::{self, QUESTION, REVOCATION, STANDING};
+use crate::host_message::{self, QUESTION, REMOVED, REVOCATION, STANDING};
 use crate::mesh::{Event, Key, Trouble};
 use crate::objects::addresses::is_holder;
 use crate::objects::{Committed, password};
 use crate::outbox::{Enforce, Save};
 use crate::revocation::Membership;
-use crate::survey::Description;
 use crate::{
-    AddressMessage, Answer, Effect, Ended, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now,
-    Peer, REVIEW_INTERVAL, Rule, Setting, Ticket, convert, neighbours, survey, time,
+    AddressMessage, Answer, Asker, Effect, Ended, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig,
+    Now, Peer, REVIEW_INTERVAL, Rule, Setting, Ticket, convert, neighbours, time,
 };
 
 impl Peer {
@@ -76,6 +75,7 @@ impl Peer {
             }
             Input::Setting(setting, new) => self.on_setting(setting, *new, now),
             Input::HostName(name) => self.on_host_name(name, now),
+            Input::Inspected(asker, inspection) => self.on_inspected(asker, inspection, now),
             Input::Warning(warning) => self.warnings.add(warning),
             Input::WarningOver(warning) => self.warnings.remove(&warning),
             Input::Cancel(ticket) => {
@@ -503,21 +503,11 @@ impl Peer {
             return debug!(peer = %from, "malformed host message");
         };
         match kind {
-            QUESTION if self.surveys.admits(from, now.instant) => {
-                let own = self.describe(now);
-                let followed = Some(self.followed());
-                survey::answer(
-                    from,
-                    number,
-                    &Description {
-                        host: own,
-                        followed,
-                    },
-                    &mut self.mesh,
-                    now,
-                );
-            }
-            QUESTION => debug!(peer = %from, "a peer sends survey questions too often"),
+            QUESTION => self.on_question(Asker { peer: from, number }, text, now),
+            REMOVED => match serde_json::from_slice(text) {
+                Ok(removed) => self.mesh.dismiss(removed),
+                Err(error) => debug!(peer = %from, %error, "malformed notice of a removal"),
+            },
             REVOCATION | STANDING if !self.config.mesh.password => {}
             REVOCATION => self.membership(now).handle_revocation(from, text),
             STANDING => self.membership(now).handle_standing(from, text),

@@ -1,9 +1,10 @@
 //! The envelope of messages between hosts that are neither gossip nor the allocator's.
 //!
 //! ```text
-//!  '?' (1) | 0: question, 1: answer (1) | number of the survey (8) | the host as JSON, in an answer
+//!  '?' (1) | 0: question, 1: answer (1) | number of the survey (8) | what else is asked, if anything; the answer; as JSON
 //!  '?' (1) | 2: hosts are revoked (1) | 0 (8) | who, and the new password, as JSON
 //!  '?' (1) | 3: the sender's standing (1) | 0 (8) | its passwords, as JSON
+//!  '?' (1) | 16: a host without addresses was removed (1) | 0 (8) | its name, as JSON
 //! ```
 
 /// The first byte. Allocator messages begin with their version, which is much lower.
@@ -13,6 +14,7 @@ pub(crate) const QUESTION: u8 = 0;
 pub(crate) const ANSWER: u8 = 1;
 pub(crate) const REVOCATION: u8 = 2;
 pub(crate) const STANDING: u8 = 3;
+pub(crate) const REMOVED: u8 = 16;
 
 /// The first release that knows these messages.
 const SINCE: (u64, u64) = (0, 2);

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use weft_api::directory::Container;
+use weft_api::inspection::{Inspect, Inspection};
 use weft_api::survey::Survey;
 use weft_api::{Cidr, ContainerId};
 use weft_desired::{Placement, Report};
@@ -48,6 +50,8 @@ pub enum Input {
     Send(AddressMessage),
     /// News from the kernel.
     Kernel(Report),
+    /// Answers [`Effect::Inspect`]; with nothing if the host could not look.
+    Inspected(Asker, Option<Inspection>),
     /// Answers [`Effect::FindEnded`].
     Ended(BTreeMap<ContainerId, Ended>),
     /// What the Kubernetes API server says now.
@@ -89,6 +93,8 @@ pub enum Effect {
     ProbeVxlan(PeerName, (Ipv4Addr, u16), Vec<u8>),
     /// Find out which of these containers have ended.
     FindEnded(Vec<ContainerId>),
+    /// Look at a local container for another peer.
+    Inspect(Asker, Site, Inspect),
     /// Routes, MACs or addresses have changed: replace the data plane's snapshot.
     Forwarding,
     /// [`crate::Peer::resolvable_names`] or [`crate::Peer::awaits_names`] has changed.
@@ -126,6 +132,24 @@ pub enum Ended {
     ForNow,
 }
 
+/// Another peer's question that awaits its answer.
+#[derive(Debug, Clone, Copy)]
+pub struct Asker {
+    pub(crate) peer: PeerName,
+    pub(crate) number: u64,
+}
+
+/// Where a local container is plugged in.
+#[derive(Debug, Clone)]
+pub struct Site {
+    /// The bridge of its network.
+    pub bridge: String,
+    /// The host's end of its interface.
+    pub port: String,
+    /// The MAC of its own end.
+    pub mac: MacAddr,
+}
+
 /// Identifies a command until its [`Effect::Reply`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(pub(crate) u64);
@@ -156,8 +180,22 @@ pub enum Answer {
     Done,
     /// The address that a container holds.
     Address(Cidr),
-    /// What the hosts said of themselves, and how far the others have followed drains.
-    Survey(Survey, BTreeMap<PeerName, Followed>),
+    /// What the hosts said of themselves, and what else the others told.
+    Survey(Survey, BTreeMap<PeerName, Details>),
+}
+
+/// What a host says beside its description, if it was asked and its release knows how.
+#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
+pub struct Details {
+    /// How far it has followed drains.
+    #[serde(default)]
+    pub followed: Option<Followed>,
+    /// Its containers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub containers: Option<Vec<Container>>,
+    /// What it has seen of one of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inspection: Option<Inspection>,
 }
 
 /// How far a host's kernel has followed the drains that it knows of.

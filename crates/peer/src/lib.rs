@@ -57,7 +57,8 @@ pub use self::datapaths::DatapathChanges;
 pub use self::failure::{Failure, FailureKind};
 pub use self::handover::Handover;
 pub use self::io::{
-    AddressMessage, Answer, Effect, Ended, Followed, Input, Pending, Setting, Ticket,
+    AddressMessage, Answer, Asker, Details, Effect, Ended, Followed, Input, Pending, Setting, Site,
+    Ticket,
 };
 pub use self::kubernetes::{ClusterPolicy, ClusterView};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
@@ -66,7 +67,8 @@ pub use self::objects::addresses::holder;
 pub use self::objects::password::Origin;
 use self::services::Services;
 pub use self::status::{
-    Counters, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView,
+    Counters, Directory, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState,
+    ServiceView,
 };
 pub use self::time::{Now, run_number};
 

@@ -1,23 +1,24 @@
-//! Surveys: each host's description of itself, collected for `weft check`.
+//! Surveys: what each host says of itself, collected for `weft check`, `weft ps --all` and `weft trace`.
 //!
 //! The queried host sends one question to each reachable peer over the control connections, and each answers with one
-//! message.
+//! message. Release 0.2.0 answers every question with its description alone.
 //!
 //! Invariant: a peer builds its description at most once a second, and each requester gets [`MAX_OPEN`] answers in that
 //! time, however many requesters there are.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tracing::debug;
+use weft_api::inspection::{Inspect, Inspection};
 use weft_api::survey::{Host, Silence, Silent, Survey};
 use weft_router::SendError;
 use weft_wire::PeerName;
 
-use crate::host_message::{ANSWER, QUESTION, header, is_understood_by};
+use crate::host_message::{ANSWER, QUESTION, REMOVED, header, is_understood_by};
 use crate::mesh::Mesh;
-use crate::{Answer, Effect, Followed, Now, Ticket};
+use crate::{Answer, Asker, Details, Effect, Now, Peer, Ticket};
 
 /// How long hosts have for their answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -35,19 +36,26 @@ pub(crate) struct Surveys {
     answered: (Option<Instant>, BTreeMap<PeerName, usize>),
 }
 
+/// What a question asks for in place of the host's connections and warnings.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Topic {
+    Containers,
+    Inspection(Inspect),
+}
+
 /// What a host answers.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Description {
+struct Description {
     #[serde(flatten)]
-    pub(crate) host: Host,
-    /// Release 0.2.0 does not say it.
-    #[serde(default)]
-    pub(crate) followed: Option<Followed>,
+    host: Host,
+    #[serde(flatten)]
+    details: Details,
 }
 
 #[derive(Debug)]
 struct Open {
-    followed: BTreeMap<PeerName, Followed>,
+    details: BTreeMap<PeerName, Details>,
     begun: Instant,
     /// The hosts that have yet to answer, with their nicknames.
     awaited: BTreeMap<PeerName, String>,
@@ -76,22 +84,24 @@ impl Surveys {
         }
     }
 
-    /// Asks all reachable hosts for their descriptions.
-    pub(crate) fn begin(&mut self, ticket: Ticket, own: Host, mesh: &mut Mesh, now: Now) {
+    /// Asks those of these hosts that are reachable.
+    pub(crate) fn begin(
+        &mut self,
+        (ticket, own): (Ticket, Host),
+        (hosts, topic): (BTreeSet<PeerName>, Option<Topic>),
+        mesh: &mut Mesh,
+        now: Now,
+    ) {
         let (nicknames, reachable) = (mesh.nicknames(), mesh.reachable());
-        let mut known = mesh.address_owners();
-        known.extend(mesh.links().info().keys());
-        known.remove(&mesh.name());
+        let topic = topic.and_then(|topic| serde_json::to_vec(&topic).ok());
+        let question = [header(QUESTION, ticket.0), topic.unwrap_or_default()].concat();
         let (mut awaited, mut silent) = (BTreeMap::new(), Vec::new());
-        for name in known {
+        for name in hosts {
             let nickname = nicknames.get(&name).cloned().unwrap_or_default();
             let why = match mesh.links().info().get(&name) {
                 _ if !reachable.contains(&name) => Silence::Unreachable,
                 Some(info) if !is_understood_by(&info.version) => Silence::TooOld,
-                _ => match mesh
-                    .router
-                    .send(name, header(QUESTION, ticket.0), now.instant)
-                {
+                _ => match mesh.router.send(name, question.clone(), now.instant) {
                     Ok(()) => {
                         awaited.insert(name, nickname);
                         continue;
@@ -113,7 +123,7 @@ impl Surveys {
         self.open.insert(
             ticket,
             Open {
-                followed: BTreeMap::new(),
+                details: BTreeMap::new(),
                 begun: now.instant,
                 awaited,
                 survey,
@@ -122,7 +132,7 @@ impl Surveys {
     }
 
     /// Whether a peer gets an answer to one more question.
-    pub(crate) fn admits(&mut self, peer: PeerName, now: Instant) -> bool {
+    fn admits(&mut self, peer: PeerName, now: Instant) -> bool {
         let (since, answered) = &mut self.answered;
         if since.is_none_or(|since| now.saturating_duration_since(since) >= CACHE_LIFETIME) {
             *since = Some(now);
@@ -138,11 +148,10 @@ impl Surveys {
             return;
         };
         match serde_json::from_slice(text) {
-            Ok(Description { host, followed })
+            Ok(Description { host, details })
                 if host.name == from && open.awaited.remove(&from).is_some() =>
             {
-                open.followed
-                    .extend(followed.map(|followed| (from, followed)));
+                open.details.insert(from, details);
                 // Assume that the answer was written half a round trip ago.
                 let written = millis(now.unix.saturating_sub(now.since(open.begun) / 2));
                 let ahead_ms = (host.time_ms as i64).saturating_sub(written as i64);
@@ -165,7 +174,7 @@ impl Surveys {
         let Open {
             awaited,
             mut survey,
-            followed,
+            details,
             ..
         } = self.open.remove(&ticket)?;
         let silent = awaited.into_iter().map(|(name, nickname)| Silent {
@@ -174,7 +183,7 @@ impl Surveys {
             why: Silence::NoAnswer,
         });
         survey.silent.extend(silent);
-        Some(Effect::Reply(ticket, Ok(Answer::Survey(survey, followed))))
+        Some(Effect::Reply(ticket, Ok(Answer::Survey(survey, details))))
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
@@ -185,12 +194,80 @@ impl Surveys {
     }
 }
 
-/// Answers a peer's question with this host's description.
-pub(crate) fn answer(to: PeerName, number: u64, own: &Description, mesh: &mut Mesh, now: Now) {
-    let mut answer = header(ANSWER, number);
-    if serde_json::to_writer(&mut answer, own).is_ok() {
-        if let Err(error) = mesh.router.send(to, answer, now.instant) {
-            debug!(peer = %to, %error, "cannot answer a peer's survey question");
+impl Peer {
+    /// Answers a peer's question, unless it asks too often.
+    pub(crate) fn on_question(&mut self, asker: Asker, text: &[u8], now: Now) {
+        if !self.surveys.admits(asker.peer, now.instant) {
+            return debug!(peer = %asker.peer, "a peer sends survey questions too often");
+        }
+        match serde_json::from_slice(text) {
+            Ok(Topic::Inspection(request)) => match self.site(request.container) {
+                Some(site) => self
+                    .effects
+                    .push_back(Effect::Inspect(asker, site, request)),
+                None => self.on_inspected(asker, None, now),
+            },
+            Ok(Topic::Containers) => {
+                let containers = Some(self.containers_for_peers());
+                self.answer(
+                    asker,
+                    Details {
+                        containers,
+                        ..Details::default()
+                    },
+                    now,
+                );
+            }
+            // No topic, or that of a later release.
+            Err(_) => {
+                let followed = Some(self.followed());
+                self.answer(
+                    asker,
+                    Details {
+                        followed,
+                        ..Details::default()
+                    },
+                    now,
+                );
+            }
+        }
+    }
+
+    /// Tells a peer what was seen of a container.
+    pub(crate) fn on_inspected(&mut self, asker: Asker, inspection: Option<Inspection>, now: Now) {
+        self.answer(
+            asker,
+            Details {
+                inspection,
+                ..Details::default()
+            },
+            now,
+        );
+    }
+
+    fn answer(&mut self, Asker { peer, number }: Asker, details: Details, now: Now) {
+        let mut host = self.describe(now);
+        if details.followed.is_none() {
+            (host.connections, host.targets, host.pending, host.warnings) = Default::default();
+        }
+        let mut answer = header(ANSWER, number);
+        if serde_json::to_writer(&mut answer, &Description { host, details }).is_ok() {
+            if let Err(error) = self.mesh.router.send(peer, answer, now.instant) {
+                debug!(%peer, %error, "cannot answer a peer's survey question");
+            }
+        }
+    }
+
+    /// Tells all hosts within reach that one was removed, where no change of the ring does.
+    pub(crate) fn announce_removal(&mut self, removed: PeerName, now: Now) {
+        let name = serde_json::to_vec(&removed).unwrap_or_default();
+        let notice = [header(REMOVED, 0), name].concat();
+        for peer in self.mesh.reachable() {
+            let info = self.mesh.links().info().get(&peer);
+            if info.is_some_and(|info| is_understood_by(&info.version)) {
+                // A host that misses it forgets within a day.
+                let _ = self.mesh.router.send(peer, notice.clone(), now.instant);
+            }
         }
     }
 }

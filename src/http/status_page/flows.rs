@@ -82,6 +82,10 @@ impl RecentFlows {
 
     fn watch_until_idle(&self) -> anyhow::Result<()> {
         let keep = |flow: &FlowRecord| {
+            // Every connection by name begins with one, so they would crowd out the rest.
+            if flow.is_answered_query() {
+                return true;
+            }
             if let State::Watching { newest_first, .. } = &mut *self.state() {
                 newest_first.truncate(MAX_FLOWS - 1);
                 newest_first.push_front(flow.clone());

@@ -114,7 +114,8 @@ impl World {
             // Nobody trusts anybody here: routers carry all frames.
             Effect::ProbeVxlan(..) => panic!("a probe of the fast datapath without trust"),
             // There is no bridge to be told, no container is a bare process, and none is of a Compose project.
-            Effect::Place(..) | Effect::FindEnded(_) | Effect::Clients(_) => {}
+            Effect::Place(..) | Effect::FindEnded(_) | Effect::Inspect(..) | Effect::Clients(_) => {
+            }
         }
     }
 

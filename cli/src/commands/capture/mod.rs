@@ -7,18 +7,20 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::IsTerminal;
 use std::io::{self, BufWriter, Write};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
 use clap::Args;
 use tokio::time::{MissedTickBehavior, interval};
-use weft_api::{Client, Report};
+use weft_api::Client;
+use weft_api::report::Mac;
 use weft_wire::MacAddr;
 
 use self::frames::{Detail, Frames};
 use crate::caller::{Caller, Done};
-use crate::commands::ping::{PingTarget, find};
+use crate::lookup::{Found, Names};
 
 /// Capture the traffic of a container or a host, for Wireshark
 #[derive(Debug, Clone, Args)]
@@ -55,9 +57,9 @@ pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Resu
             "a terminal cannot show frames: name a file with -w, or read them with `weft debug capture | tshark -r -`"
         );
     }
-    let report = client.status().await?;
-    let mut wanted = macs(&report, args.who.as_deref())?;
-    let mut frames = Frames::open(Detail::Everything, &report).await?;
+    let names = Names::read(client).await?;
+    let mut wanted = macs(&names, args.who.as_deref()).await?;
+    let mut frames = Frames::open(Detail::Everything, &names.report).await?;
     // The file may hold an earlier capture, so overwrite it only once the new one can start.
     let out: Box<dyn Write> = match &args.write {
         Some(path) => Box::new(File::create(path).context(NOT_WRITTEN)?),
@@ -78,9 +80,9 @@ pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Resu
             }
             _ = looks.tick() => {
                 // Containers come and go, and have new MACs after a restart.
-                if let Ok(report) = client.status().await {
-                    wanted = macs(&report, args.who.as_deref()).unwrap_or(wanted);
-                    frames.follow(&report).await?;
+                if let Ok(names) = Names::read(client).await {
+                    wanted = macs(&names, args.who.as_deref()).await.unwrap_or(wanted);
+                    frames.follow(&names.report).await?;
                 }
                 file.flush()
             }
@@ -99,31 +101,27 @@ pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Resu
 }
 
 /// The MACs to capture; none means all.
-fn macs(report: &Report, who: Option<&str>) -> anyhow::Result<Option<BTreeSet<MacAddr>>> {
+async fn macs(names: &Names, who: Option<&str>) -> anyhow::Result<Option<BTreeSet<MacAddr>>> {
     let Some(who) = who else {
         return Ok(None);
     };
-    let wanted = find(report, who);
-    let macs: BTreeSet<MacAddr> = report
-        .router
-        .macs
-        .iter()
-        .filter(|mac| match &wanted {
-            Some(PingTarget::Addresses(wanted)) => {
-                mac.addresses.iter().any(|addr| wanted.contains(addr))
-            }
-            Some(PingTarget::Host(host)) => mac.nickname == host.nickname,
-            None => false,
-        })
-        .map(|mac| mac.mac)
-        .collect();
+    let wanted = names.find(&[], who).await.ok();
+    let has_any =
+        |mac: &Mac, addresses: &[IpAddr]| mac.addresses.iter().any(|addr| addresses.contains(addr));
+    let is_wanted = |mac: &&Mac| match &wanted {
+        Some(Found::Addresses(addresses)) => has_any(mac, addresses),
+        Some(Found::Service(service)) => has_any(mac, &service.info.backends),
+        Some(Found::Host(peer, _)) => mac.peer == *peer,
+        None => false,
+    };
+    let macs = names.report.router.macs.iter().filter(is_wanted);
+    let macs: BTreeSet<MacAddr> = macs.map(|mac| mac.mac).collect();
     if macs.is_empty() {
         bail!(
             "nothing on the network is called {who}: `weft dns list` and `weft host list` have all names"
-        )
-    } else {
-        Ok(Some(macs))
+        );
     }
+    Ok(Some(macs))
 }
 
 /// Whether a frame is from or to one of these MACs, or is broadcast or multicast.
@@ -161,10 +159,16 @@ mod tests {
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "frames");
     }
 
-    #[test]
-    fn a_name_an_address_and_a_host_lead_to_macs() {
-        let report = busy();
-        assert_eq!(macs(&report, None).unwrap(), None);
+    #[tokio::test]
+    async fn a_name_an_address_and_a_host_lead_to_macs() {
+        let (report, containers, services) = (busy(), Vec::new(), Vec::new());
+        let names = Names {
+            report,
+            containers,
+            services,
+        };
+        let report = &names.report;
+        assert_eq!(macs(&names, None).await.unwrap(), None);
         let known = report
             .router
             .macs
@@ -173,13 +177,13 @@ mod tests {
         let known = known.unwrap();
         let address = known.addresses[0].to_string();
         for who in [address.as_str(), known.nickname.as_str()] {
-            let found = macs(&report, Some(who)).unwrap().unwrap();
+            let found = macs(&names, Some(who)).await.unwrap().unwrap();
             assert!(found.contains(&known.mac), "{who}");
             let mut frame = [0; 60];
             assert!(!is_of(&frame, Some(&found)));
             frame[6..12].copy_from_slice(&known.mac.to_bytes());
             assert!(is_of(&frame, Some(&found)));
         }
-        assert!(macs(&report, Some("nobody")).is_err());
+        assert!(macs(&names, Some("no body")).await.is_err());
     }
 }

@@ -12,6 +12,7 @@ use super::matrix::{Cell, Matrix};
 use super::state::{LabDir, LabName};
 use super::up::{Attached, Rising, UpOptions};
 use super::{NameArgs, say, tun};
+use crate::commands::password::fresh_password;
 
 /// Bring a lab up: hosts on a virtual LAN, a router on each, containers attached
 #[derive(Debug, clap::Args)]
@@ -110,7 +111,7 @@ pub(crate) fn try_out(name: &LabName, options: &UpOptions, json: bool) -> Result
 
 /// Starts the network, and prints its status.
 fn demonstrate(rising: &Rising, options: &UpOptions, json: bool) -> Result<Matrix> {
-    let (attached, matrix) = rising.weave(&options.launch)?;
+    let (attached, matrix) = rising.weave(&with_password(&options.launch)?)?;
     if json {
         let status = rising.lab.run(Place::Host(1), &["weft", "report"])?;
         let status = serde_json::from_str(&status).context("cannot read the report of host1")?;
@@ -119,6 +120,15 @@ fn demonstrate(rising: &Rising, options: &UpOptions, json: bool) -> Result<Matri
         show(rising, &attached, &matrix)?;
     }
     Ok(matrix)
+}
+
+/// These arguments of `weft launch`, with a fresh password unless they give one.
+fn with_password(launch: &[String]) -> Result<Vec<String>> {
+    let mut words = launch.to_vec();
+    if !words.iter().any(|word| word.starts_with("--password")) {
+        words.insert(0, format!("--password={}", fresh_password()?));
+    }
+    Ok(words)
 }
 
 /// Runs `weft lab down`.
@@ -163,10 +173,7 @@ fn show(rising: &Rising, attached: &[Attached], matrix: &Matrix) -> Result<()> {
         say::line(&format!("{name:<8} on {host:<8} {addresses}"))?;
     }
     say::line(&format!("\nround trips by name, in ms\n{matrix}"))?;
-    for words in [
-        ["weft", "status"].as_slice(),
-        &["weft", "status", "connections"],
-    ] {
+    for words in [["weft", "status"].as_slice(), &["weft", "host", "list"]] {
         let printed = rising.lab.run(Place::Host(1), words)?;
         say::line(&format!(
             "\nhost1$ {}\n{}",

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use weft_api::bypass::{Bypass, Bypasses};
@@ -18,7 +18,7 @@ use weft_desired::policy::{Direction, Policy, PolicyId};
 
 use crate::caller::{Caller, Done};
 use crate::commands::missed::Missed;
-use crate::commands::ping::{addresses, addresses_for};
+use crate::lookup::{Found, Names, is_a_host};
 use crate::output::{joined, lines};
 use crate::table::Table;
 
@@ -81,7 +81,7 @@ pub struct TestPolicyArgs {
     /// Name or address of the container that opens the connection
     #[arg(value_name = "FROM")]
     pub from: String,
-    /// Name or address of the other container, with the port; without a port, a ping is checked
+    /// Name or address of the other container or a service, with the port; without a port, a ping is checked
     #[arg(value_name = "TO[:PORT[/udp]]", value_parser = destination)]
     pub to: Destination,
 }
@@ -183,14 +183,27 @@ async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> Done {
         #[serde(skip_serializing_if = "Vec::is_empty")]
         bypasses: Vec<Bypass>,
     }
-    let report = caller.client.status().await?;
-    let from = addresses(&report, &args.from)?;
-    let to = addresses_for(&report, &from, &args.to.target)?;
+    let names = Names::read(&caller.client).await?;
+    let from = names.addresses(&args.from).await?;
+    let (to, port) = match names.find(&from, &args.to.target).await? {
+        Found::Addresses(addresses) => (addresses, args.to.port.clone()),
+        // Policies see the backend and its port.
+        Found::Service(service) => {
+            let backends = names.backends(service, args.to.port.as_ref());
+            let (backends, port) = backends.map_err(|why| anyhow!(why))?;
+            (
+                backends.to_vec(),
+                Some((port.protocol.to_string(), port.target)),
+            )
+        }
+        Found::Host(..) => bail!(is_a_host(&args.to.target)),
+    };
+    ensure!(!from.is_empty(), "the service {} has no backend", args.from);
     let all = caller.client.bypasses().await?;
     let mut tested = Vec::new();
     for from in from {
         for &to in to.iter().filter(|to| to.is_ipv4() == from.is_ipv4()) {
-            let port = args.to.port.clone();
+            let port = port.clone();
             let request = TestPolicies { from, to, port };
             let TestedPolicies { denied } = caller.client.test_policies(&request).await?;
             let bypasses = denied

@@ -7,18 +7,22 @@ mod flows;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use anyhow::bail;
 use clap::Args;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
-use weft_api::{Client, Report};
+use weft_api::Client;
+use weft_api::policy::TestPolicies;
 
 use crate::caller::{Caller, Done};
 use crate::commands::capture::frames::{Detail, Frames};
-use crate::commands::ping::{addresses, micros, ping};
-use crate::output::ms;
+use crate::commands::{ping, policy};
+use crate::lookup::{Found, Names, is_a_host};
+use crate::output::{micros, ms};
 use crate::with_causes;
 use flows::{Flow, Flows, Protocol, Verdict};
 
@@ -66,6 +70,13 @@ pub struct FlowRecord {
     why: Option<String>,
 }
 
+impl FlowRecord {
+    /// Whether it is a query that weft's resolver has answered.
+    pub fn is_answered_query(&self) -> bool {
+        self.to == RESOLVER && self.verdict == ANSWERED
+    }
+}
+
 impl std::fmt::Display for FlowRecord {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let seconds = self.time_ms / 1000 % 86_400;
@@ -97,10 +108,10 @@ pub async fn watch(
     args: &WatchArgs,
     mut show: impl FnMut(&FlowRecord) -> bool,
 ) -> anyhow::Result<()> {
-    let report = client.status().await?;
-    let mut names = Names::read(&report);
-    let mut who = addresses_of(&report, &args.who)?;
-    let mut frames = Frames::open(Detail::WhoTalks, &report).await?;
+    let mut known = Arc::new(Names::read(client).await?);
+    let mut names = Captions::of(&known);
+    let mut who = addresses_of(&known, &args.who).await?;
+    let mut frames = Frames::open(Detail::WhoTalks, &known.report).await?;
     let mut flows = Flows::default();
     let mut reasons = JoinSet::new();
     let mut looks = interval(POLL_INTERVAL);
@@ -120,11 +131,12 @@ pub async fn watch(
             Some(explained) = reasons.join_next() => seen.extend(explained),
             _ = refresh.tick() => {
                 // A restarting router is back soon; keep using its last report until then.
-                if let Ok(report) = client.status().await {
-                    names = Names::read(&report);
+                if let Ok(newer) = Names::read(client).await {
+                    known = Arc::new(newer);
+                    names = Captions::of(&known);
                     // Containers get new addresses when they restart.
-                    who = addresses_of(&report, &args.who).unwrap_or(who);
-                    frames.follow(&report).await?;
+                    who = addresses_of(&known, &args.who).await.unwrap_or(who);
+                    frames.follow(&known.report).await?;
                 }
             }
             // On a busy host each wake-up takes a processor from the router.
@@ -134,7 +146,7 @@ pub async fn watch(
                     let unanswered = names.seen(flow, Verdict::Unanswered);
                     // Cap the diagnoses, so that an address scan does not make the router explain every address.
                     if reasons.len() < MOST_REASONS {
-                        reasons.spawn(explain(client.clone(), flow.to.0, unanswered));
+                        reasons.spawn(explain(client.clone(), known.clone(), *flow, unanswered));
                     } else {
                         seen.push(unanswered);
                     }
@@ -148,24 +160,63 @@ pub async fn watch(
     }
 }
 
-/// Finds out why there is no answer, as `weft ping` does.
-async fn explain(client: Client, to: IpAddr, mut seen: FlowRecord) -> FlowRecord {
-    let why = match ping(&client, &to.to_string()).await {
-        Ok(_) => "the container is there, but does not answer this: is its program listening, and does its own firewall allow the port?".to_owned(),
-        Err(error) => with_causes(&error),
+/// Finds out why there is no answer, as far as that can be done without sending anything as the container.
+async fn explain(
+    client: Client,
+    names: Arc<Names>,
+    flow: Flow,
+    mut seen: FlowRecord,
+) -> FlowRecord {
+    let (from, to) = (flow.from.0, flow.to.0);
+    let port = match flow.protocol {
+        Protocol::Tcp => Some(("tcp".to_owned(), flow.to.1)),
+        Protocol::Udp => Some(("udp".to_owned(), flow.to.1)),
+        Protocol::Ping | Protocol::Arp => None,
     };
-    seen.why = Some(why);
+    let tested = client.test_policies(&TestPolicies { from, to, port }).await;
+    let denied = tested.map(|tested| tested.denied).unwrap_or_default();
+    let is_inside = names.report.all_pools().any(|pool| pool.range.contains(to));
+    seen.why = Some(if !denied.is_empty() && flow.protocol != Protocol::Arp {
+        policy::verdict(&denied)
+    } else if !is_inside && names.container_at(to).is_none() {
+        "it is not a container's address".to_owned()
+    } else {
+        match ping::address(&client, &names, to).await {
+            Ok(_) => {
+                "the container is up and no policy denies it; `weft trace` finds where it is lost"
+                    .to_owned()
+            }
+            Err(error) => with_causes(&error),
+        }
+    });
     seen
 }
 
-/// The addresses of all that were named.
-fn addresses_of(report: &Report, who: &[String]) -> anyhow::Result<Vec<IpAddr>> {
-    let of = |who: &String| match report.network.dns {
-        Some(resolver) if who == RESOLVER => Ok(vec![resolver.into()]),
-        Some(_) | None => addresses(report, who),
-    };
-    let all: anyhow::Result<Vec<_>> = who.iter().map(of).collect();
-    Ok(all?.concat())
+/// The addresses of all that were named. Traffic for a service goes to its backends.
+async fn addresses_of(names: &Names, who: &[String]) -> anyhow::Result<Vec<IpAddr>> {
+    let mut all = Vec::new();
+    for who in who {
+        if let Some(resolver) = names.report.network.dns.filter(|_| who == RESOLVER) {
+            all.push(resolver.into());
+            continue;
+        }
+        match names.find(&[], who).await? {
+            Found::Addresses(addresses) => all.extend(addresses),
+            Found::Service(service) => {
+                all.extend(
+                    service
+                        .info
+                        .service
+                        .addresses
+                        .iter()
+                        .map(|cidr| cidr.addr()),
+                );
+                all.extend(&service.info.backends);
+            }
+            Found::Host(..) => bail!(is_a_host(who)),
+        }
+    }
+    Ok(all)
 }
 
 /// Whether a flow involves one of these addresses (any, if there are none) and this port.
@@ -174,29 +225,44 @@ fn is_wanted(flow: &Flow, who: &[IpAddr], port: Option<u16>) -> bool {
     is_one && port.is_none_or(|port| port == flow.to.1)
 }
 
-/// The names of addresses.
+/// The name by which each address is shown.
 #[derive(Debug, Default)]
-struct Names(HashMap<IpAddr, String>);
+struct Captions(HashMap<IpAddr, String>);
 
-impl Names {
-    fn read(report: &Report) -> Self {
-        let mut names = HashMap::new();
-        if let Some(resolver) = report.network.dns {
-            names.insert(resolver.into(), RESOLVER.to_owned());
+impl Captions {
+    fn of(names: &Names) -> Self {
+        // Later ones take the place of earlier ones.
+        let entries = names
+            .report
+            .dns
+            .iter()
+            .flat_map(|dns| dns.entries.iter().rev());
+        let mut captions: HashMap<_, _> = entries
+            .map(|it| (it.address, names.short(&it.name)))
+            .collect();
+        for container in names
+            .containers
+            .iter()
+            .filter(|one| !one.down && !one.names.is_empty())
+        {
+            captions.extend(
+                container
+                    .addresses
+                    .iter()
+                    .map(|addr| (*addr, container.name.clone())),
+            );
         }
-        if let Some(dns) = &report.dns {
-            let domain = format!(".{}", dns.domain);
-            for entry in &dns.entries {
-                let short = entry.name.strip_suffix(&domain).unwrap_or(&entry.name);
-                names
-                    .entry(entry.address)
-                    .or_insert_with(|| short.to_owned());
-            }
-        }
-        Self(names)
+        captions.extend(
+            names
+                .report
+                .network
+                .dns
+                .map(|dns| (dns.into(), RESOLVER.to_owned())),
+        );
+        Self(captions)
     }
 
-    fn of(&self, addr: IpAddr) -> String {
+    fn caption(&self, addr: IpAddr) -> String {
         self.0
             .get(&addr)
             .cloned()
@@ -212,8 +278,8 @@ impl Names {
         };
         FlowRecord {
             time_ms: micros(now.unwrap_or_default()) / 1000,
-            from: self.of(flow.from.0),
-            to: self.of(flow.to.0),
+            from: self.caption(flow.from.0),
+            to: self.caption(flow.to.0),
             port: matches!(flow.protocol, Protocol::Tcp | Protocol::Udp).then_some(flow.to.1),
             protocol: flow.protocol,
             verdict,
@@ -238,23 +304,29 @@ mod tests {
     use super::*;
     use crate::testing::busy;
 
-    #[test]
-    fn whom_to_watch_is_found_by_any_name_and_refused_if_there_is_none() {
+    #[tokio::test]
+    async fn whom_to_watch_is_found_by_any_name_and_refused_if_there_is_none() {
         let mut report = busy();
         let dns = report.dns.as_mut().unwrap();
         let mut second = dns.entries[0].clone();
         second.name = format!("second.{}", dns.domain);
         let address = second.address;
         dns.entries.push(second);
+        let (containers, services) = Default::default();
+        let names = Names {
+            report,
+            containers,
+            services,
+        };
         for typed in [
             "second",
             "SECOND",
             "second.weft.local",
             &address.to_string(),
         ] {
-            let found = addresses_of(&report, &[typed.to_owned()]).unwrap();
+            let found = addresses_of(&names, &[typed.to_owned()]).await.unwrap();
             assert!(found.contains(&address), "{typed}");
         }
-        assert!(addresses_of(&report, &["secnd".to_owned()]).is_err());
+        assert!(addresses_of(&names, &["no such".to_owned()]).await.is_err());
     }
 }

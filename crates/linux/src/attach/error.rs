@@ -60,6 +60,11 @@ pub enum AttachError {
         /// What the system says.
         source: io::Error,
     },
+    /// The interface needs an IPv6 address, and its MTU is too small for that.
+    #[error(
+        "{0} cannot have an IPv6 address, since its MTU is below 1280: launch all hosts with a larger --mtu, or attach with IPv4 addresses alone"
+    )]
+    MtuForIpv6(String),
     /// A new interface without a MAC: not Ethernet.
     #[error("the interface {0} has no MAC address")]
     NoMac(String),

@@ -64,7 +64,10 @@ impl Mesh {
 
     fn on_withdrawn(&mut self, peer: PeerName, entry: Entry, now: Instant) {
         match entry {
-            Entry::Peer(_) => self.links.remove_info(peer),
+            Entry::Peer(_) => {
+                self.note_withdrawal(peer, now);
+                self.links.remove_info(peer);
+            }
             Entry::Link(to, _) => self.links.remove(peer, to),
             Entry::Ring(pool, _) => {
                 if let Ok(pool) = pool.parse() {

@@ -2,8 +2,10 @@
 //!
 //! These state machines never call each other. `dispatch` passes on the events of router and allocator, and `changes`
 //! what gossip brings; the rest of the peer gets an [`Event`]. `links` has the topology, `names` and `macs` the
-//! containers, `runs` the case where another peer has our name, and `barrier` decides when a connection may carry frames.
+//! containers, `runs` the case where another peer has our name, `absent` the hosts that are down, and `barrier`
+//! decides when a connection may carry frames.
 
+mod absent;
 mod barrier;
 mod changes;
 mod dispatch;
@@ -60,6 +62,7 @@ pub struct Mesh {
     have_names_changed: bool,
     macs: Macs,
     links: Links,
+    absent: absent::Absent,
     /// The connections that carry no frames yet.
     barriers: BTreeMap<PeerName, barrier::Barrier>,
     targets: targets::TargetCount,
@@ -91,6 +94,7 @@ impl Mesh {
             have_names_changed: false,
             macs,
             links: Links::default(),
+            absent: absent::Absent::new(now),
             barriers: BTreeMap::new(),
             targets: targets::TargetCount::default(),
             is_forwarding_stale: true,
@@ -163,6 +167,7 @@ impl Mesh {
         self.end_duplicate(now);
         self.router.dismiss_muted(now);
         self.count_targets(now);
+        self.review_absent(now);
     }
 
     /// All of the first entries are published, so other peers may drop those of the last run.

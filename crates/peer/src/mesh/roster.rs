@@ -27,6 +27,15 @@ impl Mesh {
         owners.map(|owner| owner.peer).collect()
     }
 
+    /// All other hosts, whether they are up or down.
+    pub(crate) fn other_hosts(&self) -> BTreeSet<PeerName> {
+        let mut hosts = self.address_owners();
+        hosts.extend(self.links.info().keys());
+        hosts.extend(self.down());
+        hosts.remove(&self.name());
+        hosts
+    }
+
     /// Whether a local container holds any address.
     pub(crate) fn holds_address(&self, container: &str) -> bool {
         !self
@@ -74,6 +83,25 @@ impl Mesh {
             .collect()
     }
 
+    /// As [`Self::find_peer`], but a host that is down comes before one that has taken its place and nickname.
+    pub(crate) fn find_dead_peer(&self, text: &str) -> Result<PeerName, Failure> {
+        let (down, reachable) = (self.down(), self.reachable());
+        let former = self.links.former().iter();
+        let former = former.filter(|(peer, _)| down.contains(peer));
+        let known = self.links.info().iter();
+        let known = known.map(|(peer, info)| (peer, &info.nickname));
+        let named = former
+            .chain(known)
+            .filter(|(_, nickname)| nickname.as_str() == text);
+        let (alive, dead): (Vec<PeerName>, Vec<_>) = named
+            .map(|(peer, _)| *peer)
+            .partition(|peer| reachable.contains(peer));
+        match (dead.as_slice(), alive.as_slice()) {
+            ([peer], _) | ([], [peer]) if text.parse::<PeerName>().is_err() => Ok(*peer),
+            _ => self.find_peer(text),
+        }
+    }
+
     /// The peer with this name or nickname.
     pub(crate) fn find_peer(&self, text: &str) -> Result<PeerName, Failure> {
         if let Ok(name) = text.parse() {
@@ -85,9 +113,17 @@ impl Mesh {
             .filter(|(_, nickname)| nickname == text);
         match (found.next(), found.next()) {
             (Some((name, _)), None) => Ok(name),
-            (None, _) => Err(Failure::missing(format!("no peer is called {text:?}"))
-                .hint("`weft network ranges` lists the peers; a name like 3a:01:02:03:04:05 always works")),
-            (Some(_), Some(_)) => Err(Failure::bad(format!("several peers are called {text:?}")).hint("use the name instead")),
+            (None, _) => Err(
+                Failure::missing(format!("no peer is called {text:?}")).hint(
+                    "`weft host list` lists the hosts; an id like 3a:01:02:03:04:05 always works",
+                ),
+            ),
+            (Some((one, _)), Some((other, _))) => Err(Failure::bad(format!(
+                "several peers are called {text:?}"
+            ))
+            .hint(format!(
+                "give its id instead, such as {one} or {other}: `weft host list --json` has all"
+            ))),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What can be read from a peer. Nothing here changes any state.
 
 mod default_ranges;
+mod directory;
 mod report;
 mod views;
 mod warnings;
@@ -19,6 +20,7 @@ use weft_ipam::Allocator;
 use weft_router::networks::Networks;
 use weft_wire::{Network, NetworkKey, PeerName};
 
+pub use self::directory::Directory;
 pub use self::report::Counters;
 pub use self::views::{
     GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView,

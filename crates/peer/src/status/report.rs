@@ -52,7 +52,7 @@ impl Peer {
                 .collect(),
             kubernetes: self.cluster.report(),
             // Missing connections come first.
-            warnings: [self.lost_peers(now), self.own_warnings(now)].concat(),
+            warnings: [self.missing_hosts(now), self.own_warnings(now)].concat(),
         };
         if let Some(why) = self.outbox.disk.failure() {
             self.blame_disk(&mut report, why);
@@ -129,6 +129,7 @@ impl Peer {
             self.connections(now),
         );
         let target_status: Vec<_> = self.targets(&connections).collect();
+        let peers = self.peers();
         out::Router {
             protocol: format!("weft {}", weft_wire::control::PROTOCOL),
             name: self.mesh.name(),
@@ -147,7 +148,8 @@ impl Peer {
                 .collect(),
             target_status,
             connections,
-            peers: self.peers(),
+            down: self.down(&peers),
+            peers,
             trusted_subnets: config.trusted.clone(),
             unicast_routes: routes
                 .unicast
@@ -220,6 +222,23 @@ impl Peer {
             }
         };
         known.into_iter().map(peer).collect()
+    }
+
+    /// The hosts that are down and not among these peers.
+    fn down(&self, peers: &[out::Peer]) -> Vec<out::Down> {
+        let mut down = self.mesh.down();
+        if down.is_empty() {
+            return Vec::new();
+        }
+        for peer in peers {
+            down.remove(&peer.name);
+        }
+        let nicknames = self.mesh.nicknames();
+        let host = |name| out::Down {
+            name,
+            nickname: nicknames.get(&name).cloned().unwrap_or_default(),
+        };
+        down.into_iter().map(host).collect()
     }
 
     fn macs(&self, now: Now) -> Vec<out::Mac> {

@@ -98,8 +98,29 @@ impl Peer {
             .filter(|why| why == ALONE && !self.cluster.is_only_node())
     }
 
+    /// The lost peers, and then the other hosts that are down.
+    pub(super) fn missing_hosts(&self, now: Now) -> Vec<String> {
+        let mut warnings = self.lost_peers(now);
+        let mut down = self.mesh.display_names(self.mesh.down().into_iter());
+        down.retain(|host| {
+            !warnings
+                .iter()
+                .any(|lost| lost.starts_with(&format!("{host} ")))
+        });
+        down.sort();
+        let more = down.split_off(down.len().min(MAX_NAMED)).len();
+        warnings.extend(down.iter().map(|host| {
+            format!(
+                "{host} is down or unreachable; if it is permanently gone: weft host remove {host}"
+            )
+        }));
+        warnings
+            .extend((more > 0).then(|| format!("so are {more} more: `weft host list` names them")));
+        warnings
+    }
+
     /// Peers that are to be connected and that no frames reach, with the reason.
-    pub(super) fn lost_peers(&self, now: Now) -> Vec<String> {
+    fn lost_peers(&self, now: Now) -> Vec<String> {
         let (connections, targets) = (self.connections(now), self.mesh.router().targets());
         let mut lost = BTreeMap::new();
         for connection in &connections {

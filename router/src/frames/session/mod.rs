@@ -138,6 +138,11 @@ impl RecvSession {
         })
     }
 
+    /// How many packets the peer has sent, judging by the newest one that arrived.
+    pub fn expected(&self) -> u64 {
+        self.window.next()
+    }
+
     /// Opens a packet in place and returns its message. The caller has found this session by the
     /// receiver index in the packet's header.
     ///

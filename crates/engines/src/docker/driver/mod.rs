@@ -147,6 +147,8 @@ pub(crate) enum PluginError {
     NotTaken(weft_api::Cidr),
     #[error("weft: the option {name} must be {wanted}")]
     Option { name: String, wanted: &'static str },
+    #[error("weft: unknown option {0}; valid options: weft.network, weft.multicast")]
+    UnknownOption(String),
     #[error(
         "weft: -o com.docker.network.driver.mtu={asked} is not the MTU of all weft's networks, {ours}: leave it out, or start every router with --mtu {asked}"
     )]

@@ -52,10 +52,7 @@ impl NetworkOptions {
                 }
                 "com.docker.network.driver.mtu" => read.mtu = Some(value.to_owned()),
                 other if other.starts_with("weft.") => {
-                    return Err(PluginError::Option {
-                        name: other.to_owned(),
-                        wanted: "left out: there are weft.network and weft.multicast",
-                    });
+                    return Err(PluginError::UnknownOption(other.to_owned()));
                 }
                 _ => {}
             }

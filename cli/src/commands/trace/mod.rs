@@ -1,0 +1,580 @@
+//! `weft trace`: finds out why a container cannot reach a name or a port, by trying what it would try.
+//!
+//! ```text
+//!   resolver ─▶ service ─▶ network ─▶ route ─▶ egress policies ─▶ path ─▶ ingress policies ─▶ container ─▶ port
+//! ```
+//!
+//! Invariant: a step names only a cause that was seen. Where a connection fails, the hosts of both ends watch its packets.
+
+mod cause;
+mod resolver;
+mod sender;
+mod steps;
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::Args;
+use weft_api::Client;
+use weft_api::inspection::Inspect;
+use weft_api::policy::TestPolicies;
+use weft_api::report::Reach;
+use weft_api::service::{Protocol, ServiceStatus};
+use weft_api::survey::Place;
+use weft_wire::NetworkKey;
+
+use self::cause::{Cause, End};
+use self::resolver::{Resolution, Resolver};
+use self::sender::Sender;
+use self::steps::{Steps, blocked};
+use super::network;
+use super::ping::{self, LostOnTheWay, Pong};
+use super::policy::{Destination, bypass, destination, verdict};
+use crate::caller::{self, Caller, Done, Missing};
+use crate::lookup::{Found, Names, is_a_host, unattached};
+use crate::output::{count, joined, lines, ms};
+use crate::with_causes;
+
+/// How long a connection may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a failed connection is tried again while hosts watch for it.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How many of the containers behind one name are tried.
+const MAX_TRIED: usize = 16;
+
+/// Find out why a container cannot reach a name or a port
+///
+/// Tries what the container FROM would try, and stops at the first step that fails; the exit code is 1 then. Run it on
+/// the host of FROM. Without FROM, checks the path from this host to a container, service or host.
+#[derive(Debug, Clone, Args)]
+#[command(override_usage = "weft trace [OPTIONS] [FROM] <TO[:PORT[/udp]]>")]
+#[command(after_help = "\
+Arguments:
+  [FROM]  A container of this host: any of its names, its address, or as for `weft attach`
+  <TO>    A name or address, as the container would use it
+
+Examples:
+  weft trace web db:5432   why web does not reach db
+  weft trace db            whether this host reaches db, and by which path")]
+pub struct TraceArgs {
+    /// The container, or else the destination.
+    #[arg(value_name = "TO", hide = true)]
+    pub first: String,
+    /// The destination.
+    #[arg(value_name = "TO[:PORT[/udp]]", value_parser = destination, hide = true)]
+    pub to: Option<Destination>,
+}
+
+pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> Done {
+    let Some(to) = &args.to else {
+        return from_host(caller, &args.first).await;
+    };
+    let names = Names::read(&caller.client).await?;
+    let mut trace = Trace {
+        client: &caller.client,
+        us: &names.report.router.nickname,
+        sender: &Sender::find(&names, &args.first).await?,
+        names: &names,
+        port: to.port.clone(),
+        service: None,
+        steps: Steps::default(),
+    };
+    if let Err(error) = trace.follow(&to.target).await {
+        trace.steps.stop(error.downcast()?);
+    }
+    let steps = trace.steps;
+    caller.show(&steps, Steps::text)?;
+    caller::verdict(steps.passes())
+}
+
+async fn from_host(caller: &mut Caller, to: &str) -> Done {
+    let has_port = destination(to).is_ok_and(|to| to.port.is_some());
+    match ping::ping(&caller.client, to).await {
+        Err(error) if has_port && error.is::<Missing>() => {
+            bail!("a port is tried from a container: name one first, as in `weft trace FROM {to}`")
+        }
+        pongs => caller.show(&pongs?, |pongs| lines(pongs.iter().map(Pong::line))),
+    }
+}
+
+/// A trace in progress.
+struct Trace<'a> {
+    client: &'a Client,
+    names: &'a Names,
+    /// This host's nickname.
+    us: &'a str,
+    sender: &'a Sender,
+    /// The protocol and the port at the container that is to be reached.
+    port: Option<(String, u16)>,
+    /// The service that has chosen that port, if any.
+    service: Option<&'a str>,
+    steps: Steps,
+}
+
+impl<'a> Trace<'a> {
+    async fn follow(&mut self, target: &str) -> Done {
+        let Sender {
+            name,
+            addresses: own,
+            ..
+        } = self.sender;
+        if own.is_empty() {
+            return blocked(self.us, unattached(name));
+        }
+        self.steps
+            .pass(self.us, format!("{name} has {}", joined(own, ", ")));
+        let mut addresses = self.resolve(target).await?;
+        let is_usable = |to: &&IpAddr| own.iter().any(|own| own.is_ipv4() == to.is_ipv4());
+        let Some(&first) = addresses.iter().filter(is_usable).min() else {
+            return blocked(
+                self.us,
+                format!("{name} and {target} have no address family in common"),
+            );
+        };
+        addresses.retain(|to| to.is_ipv4() == first.is_ipv4());
+        match self.names.service_at(first) {
+            Some(service) => self.balance(service, first).await,
+            None => self.reach_all(addresses).await,
+        }
+    }
+
+    /// The addresses that the sender gets for a name.
+    async fn resolve(&mut self, target: &str) -> anyhow::Result<Vec<IpAddr>> {
+        if let Ok(address) = target.parse() {
+            return Ok(vec![address]);
+        }
+        let (sender, name) = (self.sender, &self.sender.name);
+        let on_weft = match self.names.find(&sender.addresses, target).await {
+            Ok(Found::Addresses(addresses)) => Ok(addresses),
+            Ok(Found::Service(it)) => Ok(it
+                .info
+                .service
+                .addresses
+                .iter()
+                .map(|cidr| cidr.addr())
+                .collect()),
+            Ok(Found::Host(..)) => Err(anyhow::anyhow!(is_a_host(target))),
+            Err(error) => Err(error),
+        };
+        // `netns:` and `pid:` are no names that a container would use.
+        if target.contains(':') {
+            return on_weft;
+        }
+        let Some(resolver) = Resolver::of(sender) else {
+            let addresses = on_weft?;
+            let found = joined(&addresses, ", ");
+            self.steps.pass(self.us, format!("{target} is {found}; the resolver of {name} is not tried, since its files are not visible"));
+            return Ok(addresses);
+        };
+        match resolver.resolve(sender, target) {
+            Resolution::Found(addresses, source) => {
+                let mut found = format!(
+                    "{target} resolves to {} (from {source})",
+                    joined(&addresses, ", ")
+                );
+                if let Some(ours) = on_weft
+                    .ok()
+                    .filter(|ours| !ours.iter().any(|one| addresses.contains(one)))
+                {
+                    found += &format!(", not to its address on weft, {}", joined(ours, ", "));
+                }
+                self.steps.pass(self.us, found);
+                Ok(addresses)
+            }
+            failure => blocked(
+                self.us,
+                self.why_unresolved(target, &on_weft?, &resolver, &failure),
+            ),
+        }
+    }
+
+    /// Why the sender does not resolve a name that weft knows with these addresses.
+    fn why_unresolved(
+        &self,
+        target: &str,
+        addresses: &[IpAddr],
+        resolver: &Resolver,
+        failure: &Resolution,
+    ) -> String {
+        let (sender, names) = (self.sender, self.names);
+        let holders: Vec<_> = addresses
+            .iter()
+            .filter_map(|addr| names.container_at(*addr))
+            .collect();
+        if let Some((first, address)) = holders.first().zip(addresses.first()) {
+            if holders.iter().all(|one| one.down) {
+                return names.nobody(*address);
+            }
+            if !holders.iter().any(|one| sender.is_on(&one.network)) {
+                return self.apart(target, &first.network);
+            }
+        }
+        let cannot = format!("{} cannot resolve {target}", sender.name);
+        let Some(ours) = names.report.network.dns.map(IpAddr::from) else {
+            return format!("{cannot}: weft's resolver is switched off on this host (--no-dns)");
+        };
+        let (domain, servers) = (names.domain(), joined(&resolver.servers, ", "));
+        let full = format!("{}.{domain}.", names.short(target));
+        match resolver::ask(sender, ours, &full) {
+            Resolution::Unknown => format!(
+                "{cannot}: weft's resolver has no such name for it; `weft dns add` gives a container one"
+            ),
+            Resolution::Silent if resolver.servers.contains(&ours) => {
+                format!(
+                    "{cannot}: weft's resolver {ours} does not answer it; check the firewalls of the container and this host for UDP port 53"
+                )
+            }
+            _ if matches!(resolver.resolve(sender, &full), Resolution::Found(..)) => {
+                format!(
+                    "{cannot}: its resolv.conf does not search {domain}; use the name {full}, or give it --dns-search={domain}"
+                )
+            }
+            _ => {
+                let outcome = if *failure == Resolution::Silent {
+                    "gives no answer"
+                } else {
+                    "does not know weft's names"
+                };
+                format!(
+                    "{cannot}: its resolver {servers} {outcome}. It needs weft's, {ours}: create it with `docker run $(weft env --dns-args) …`, or after `weft setup docker --dns`"
+                )
+            }
+        }
+    }
+
+    fn apart(&self, other: &str, network: &NetworkKey) -> String {
+        let (name, network) = (&self.sender.name, network::name(network));
+        let own = joined(self.sender.networks.iter().map(network::name), ", ");
+        format!(
+            "{other} is in the network {network}, and {name} in {own}: attach both to one network with `weft attach --network NAME`"
+        )
+    }
+
+    /// Tries each backend of a service, and then its address.
+    async fn balance(&mut self, service: &'a ServiceStatus, address: IpAddr) -> Done {
+        let name = service.info.service.name.as_str();
+        let (backends, port) = match self.names.backends(service, self.port.as_ref()) {
+            Ok(found) => found,
+            Err(why) => return blocked(self.us, why),
+        };
+        let backends = backends
+            .iter()
+            .filter(|one| one.is_ipv4() == address.is_ipv4());
+        let backends: Vec<IpAddr> = backends.copied().collect();
+        let found = format!(
+            "the service {name} sends port {} to port {} of {}",
+            port.port,
+            port.target,
+            count(backends.len(), "backend")
+        );
+        self.steps.pass(self.us, found);
+        (self.port, self.service) = (Some((port.protocol.to_string(), port.target)), Some(name));
+        self.reach_all(backends).await?;
+        if port.protocol == Protocol::Tcp {
+            let from = self.route(address)?;
+            let connected = self
+                .sender
+                .connect(
+                    (from, 0).into(),
+                    (address, port.port).into(),
+                    CONNECT_TIMEOUT,
+                )
+                .await;
+            if let Err(error) = connected {
+                let trouble = joined(
+                    service.info.trouble.iter().map(|why| format!("; {why}")),
+                    "",
+                );
+                return blocked(
+                    self.us,
+                    format!(
+                        "the address of the service, {address}, does not accept the connection ({error}){trouble}"
+                    ),
+                );
+            }
+            self.steps.pass(
+                self.us,
+                format!(
+                    "{name} accepts connections at {address}, TCP port {}",
+                    port.port
+                ),
+            );
+        }
+        Ok(())
+    }
+
+    /// Tries the containers behind one name. Of all but the first, only the outcome is kept unless they fail.
+    async fn reach_all(&mut self, mut addresses: Vec<IpAddr>) -> Done {
+        // A client is given those of its own networks, if there are any.
+        let is_near = |addr: &IpAddr| {
+            self.names
+                .container_at(*addr)
+                .is_none_or(|one| self.sender.is_on(&one.network))
+        };
+        if addresses.iter().any(is_near) {
+            addresses.retain(is_near);
+        }
+        addresses.sort_unstable();
+        for (index, address) in addresses.iter().take(MAX_TRIED).enumerate() {
+            let before = self.steps.0.len();
+            self.reach(*address).await?;
+            if index > 0 {
+                self.steps.0.truncate(before);
+                let host = self
+                    .names
+                    .container_at(*address)
+                    .map_or(self.us, |one| &one.host);
+                self.steps.pass(
+                    host,
+                    format!(
+                        "{} at {address} is reached as well",
+                        self.names.name_of(*address)
+                    ),
+                );
+            }
+        }
+        if addresses.len() > MAX_TRIED {
+            self.steps.pass(
+                self.us,
+                format!("{} more are not tried", addresses.len() - MAX_TRIED),
+            );
+        }
+        Ok(())
+    }
+
+    async fn reach(&mut self, address: IpAddr) -> Done {
+        let places = self.client.locate(address).await?.places;
+        match (
+            places
+                .iter()
+                .find(|place| self.sender.is_on(&place.network)),
+            places.first(),
+        ) {
+            (Some(place), _) => self.reach_container(place).await,
+            (None, Some(place)) => blocked(
+                self.us,
+                self.apart(&self.names.name_of(address), &place.network),
+            ),
+            (None, None) => self.reach_outside(address).await,
+        }
+    }
+
+    async fn reach_container(&mut self, place: &Place) -> Done {
+        let (host, to) = (place.nickname.as_str(), place.address);
+        let from = self.route(to)?;
+        if !self.sender.addresses.contains(&from) {
+            let why = format!(
+                "traffic to {to} leaves by another interface, from {from}: `ip route get {to}` in the container shows which"
+            );
+            return blocked(self.us, why);
+        }
+        self.policies(self.us, "egress", from, to).await?;
+        let pong = match ping::container(self.client, &self.names.report, place).await {
+            Ok(pong) => pong,
+            Err(error) => {
+                // A connection shows where on the way.
+                if let Some(port) = self
+                    .port_of(Protocol::Tcp)
+                    .filter(|_| error.is::<LostOnTheWay>())
+                {
+                    return self.connect(from, (to, port).into(), host).await;
+                }
+                let is_path = place.reachable == Reach::Unreachable;
+                return blocked(if is_path { self.us } else { host }, with_causes(&error));
+            }
+        };
+        self.steps
+            .pass(self.us, format!("path to {host}: {}", pong.path.text));
+        self.policies(host, "ingress", from, to).await?;
+        let (name, answer) = (
+            self.names.name_of(to),
+            ms(pong.answer_us.unwrap_or_default()),
+        );
+        self.steps
+            .pass(host, format!("{name} has {to} and answers in {answer}"));
+        if let Some(port) = self.port_of(Protocol::Tcp) {
+            self.connect(from, (to, port).into(), host).await?;
+        }
+        if let Some(port) = self.port_of(Protocol::Udp) {
+            self.find_udp_socket((to, port).into(), host).await?;
+        }
+        Ok(())
+    }
+
+    /// Tries an address that no container is known to have.
+    async fn reach_outside(&mut self, to: IpAddr) -> Done {
+        let is_ours = self
+            .names
+            .report
+            .all_pools()
+            .any(|pool| pool.range.contains(to));
+        let port = self.port_of(Protocol::Tcp);
+        if self.names.container_at(to).is_some_and(|one| one.down) || is_ours && port.is_none() {
+            return blocked(self.us, self.names.nobody(to));
+        }
+        let from = self.route(to)?;
+        if self.sender.addresses.contains(&from) {
+            self.policies(self.us, "egress", from, to).await?;
+        } else {
+            self.steps.pass(
+                self.us,
+                format!(
+                    "traffic to {to} leaves from {from}, outside weft's network and its policies"
+                ),
+            );
+        }
+        let Some(port) = port else {
+            return blocked(
+                self.us,
+                format!("{to} is not on weft's network: give a TCP port, and it is tried"),
+            );
+        };
+        match self
+            .sender
+            .connect((from, 0).into(), (to, port).into(), CONNECT_TIMEOUT)
+            .await
+        {
+            Ok(()) => self.steps.pass(
+                self.us,
+                format!("{to} accepts connections at TCP port {port}"),
+            ),
+            Err(error) if is_ours && error.kind() != ErrorKind::ConnectionRefused => {
+                return blocked(self.us, self.names.nobody(to));
+            }
+            Err(error) => {
+                return blocked(
+                    self.us,
+                    format!("{to} does not accept connections at TCP port {port}: {error}"),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn port_of(&self, wanted: Protocol) -> Option<u16> {
+        let (protocol, port) = self.port.as_ref()?;
+        (protocol == wanted.label()).then_some(*port)
+    }
+
+    /// The address from which the sender sends to another.
+    fn route(&self, to: IpAddr) -> anyhow::Result<IpAddr> {
+        self.sender.source_for(to).or_else(|error| {
+            let name = &self.sender.name;
+            blocked(self.us, format!("{name} has no route to {to} ({error}): `ip address` in the container shows whether its interface is up and in that subnet"))
+        })
+    }
+
+    /// Asks the policies of one end.
+    async fn policies(&mut self, host: &str, direction: &str, from: IpAddr, to: IpAddr) -> Done {
+        let request = TestPolicies {
+            from,
+            to,
+            port: self.port.clone(),
+        };
+        let denied = self.client.test_policies(&request).await?.denied;
+        let Some(by) = denied.iter().find(|by| by.direction == direction) else {
+            self.steps
+                .pass(host, format!("no {direction} policy denies it"));
+            return Ok(());
+        };
+        let verdict = verdict(std::slice::from_ref(by));
+        match bypass(&self.client.bypasses().await?, by, &request) {
+            Some(bypass) => blocked(host, format!("{verdict} on weft's network, but {bypass}")),
+            None => blocked(host, verdict),
+        }
+    }
+
+    /// Connects to a container. If that fails, keeps trying while the hosts of both ends watch.
+    async fn connect(&mut self, from: IpAddr, to: SocketAddr, host: &str) -> Done {
+        let (sender, port) = (self.sender, to.port());
+        let Err(error) = sender.connect((from, 0).into(), to, CONNECT_TIMEOUT).await else {
+            self.steps
+                .pass(host, format!("TCP port {port} accepts connections"));
+            return Ok(());
+        };
+        // A fixed port tells these packets from those of the container's own programs.
+        let from = sender.tcp((from, 0).into())?.local_addr()?;
+        let retry = async {
+            let mut ticks = tokio::time::interval(RETRY_INTERVAL);
+            while sender.connect(from, to, RETRY_INTERVAL).await.is_err() {
+                ticks.tick().await;
+            }
+        };
+        let watch = async |end: SocketAddr| {
+            let request = Inspect {
+                container: end.ip(),
+                protocol: Protocol::Tcp,
+                connection: Some((from, to)),
+            };
+            self.client.inspect(&request).await
+        };
+        let failed = format!("the connection to TCP port {port} fails ({error})");
+        let seen = tokio::select! {
+            () = retry => return blocked(host, format!("{failed}, but a later one succeeds: trace again")),
+            seen = async { tokio::try_join!(watch(from), watch(to)) } => seen,
+        };
+        let (near, far) = seen.or_else(|why| {
+            blocked(
+                host,
+                format!("{failed}; the cause is not known, since {why}"),
+            )
+        })?;
+        let client = End {
+            name: &sender.name,
+            host: self.us,
+            seen: &near,
+        };
+        let server = End {
+            name: &self.names.name_of(to.ip()),
+            host,
+            seen: &far,
+        };
+        let is_refused = error.kind() == ErrorKind::ConnectionRefused;
+        match cause::of_connection(
+            client,
+            server,
+            (to, is_refused),
+            self.names.report.router.port,
+        ) {
+            Cause::At(host, why) => blocked(host, why),
+            Cause::NoListener(why) => self.no_listener(host, &why),
+        }
+    }
+
+    /// Looks for a socket at a UDP port. No datagram is sent, since any would reach the application.
+    async fn find_udp_socket(&mut self, to: SocketAddr, host: &str) -> Done {
+        let request = Inspect {
+            container: to.ip(),
+            protocol: Protocol::Udp,
+            connection: None,
+        };
+        let listeners = self
+            .client
+            .inspect(&request)
+            .await
+            .ok()
+            .and_then(|seen| seen.listeners);
+        let found = match listeners
+            .map(|all| cause::no_listener(&self.names.name_of(to.ip()), &all, "UDP", to))
+        {
+            Some(Some(why)) => return self.no_listener(host, &why),
+            Some(None) => "has a socket; no datagram is sent, so firewalls are not tried",
+            None => "is not tried",
+        };
+        self.steps
+            .pass(host, format!("UDP port {} {found}", to.port()));
+        Ok(())
+    }
+
+    fn no_listener(&self, host: &str, why: &str) -> Done {
+        match self.service {
+            Some(service) => blocked(
+                host,
+                format!("{why} (this is the target port of the service {service})"),
+            ),
+            None => blocked(host, why),
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! Resolves a name as a container's C library would: by its own `/etc/hosts` and `/etc/resolv.conf`, and from its own
+//! network namespace.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::{Duration, Instant};
+
+use weft_linux::inside::Root;
+
+use super::sender::Sender;
+
+const DNS_PORT: u16 = 53;
+const A: u16 = 1;
+const AAAA: u16 = 28;
+const NO_ERROR: u8 = 0;
+const NO_SUCH_NAME: u8 = 3;
+/// As in the C libraries.
+const MAX_SERVERS: usize = 3;
+/// A query is repeated at this interval, for a little longer than a forwarder waits for its own servers.
+const RETRY: Duration = Duration::from_secs(1);
+const ATTEMPTS: usize = 6;
+/// No further query is begun after this time.
+const PATIENCE: Duration = Duration::from_secs(12);
+
+/// How a container resolves names.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Resolver {
+    hosts: String,
+    pub(super) servers: Vec<IpAddr>,
+    search: Vec<String>,
+    /// A name with so many dots is first tried as it is.
+    ndots: usize,
+}
+
+/// What came of a query.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Resolution {
+    /// These addresses, and who says so.
+    Found(Vec<IpAddr>, String),
+    /// A server says that there are none.
+    Unknown,
+    /// No server has given an answer.
+    Silent,
+}
+
+impl Resolver {
+    /// Reads a container's files; none if no process of it is visible, or they cannot be read.
+    pub(super) fn of(sender: &Sender) -> Option<Self> {
+        let root = Root::of(&sender.ns)?;
+        let resolv_conf = match root.read("/etc/resolv.conf") {
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            read => read.ok()?,
+        };
+        Some(Self::new(
+            root.read("/etc/hosts").unwrap_or_default(),
+            &resolv_conf,
+        ))
+    }
+
+    fn new(hosts: String, resolv_conf: &str) -> Self {
+        let (mut servers, mut search, mut ndots) = (Vec::new(), Vec::new(), 1);
+        for mut words in resolv_conf.lines().map(str::split_ascii_whitespace) {
+            match words.next() {
+                Some("nameserver") => {
+                    servers.extend(words.next().and_then(|word| word.parse::<IpAddr>().ok()))
+                }
+                Some("search" | "domain") => search = words.map(str::to_owned).collect(),
+                Some("options") => {
+                    let given = words.filter_map(|word| word.strip_prefix("ndots:")?.parse().ok());
+                    ndots = given.last().unwrap_or(ndots);
+                }
+                _ => {}
+            }
+        }
+        servers.truncate(MAX_SERVERS);
+        if servers.is_empty() {
+            servers.push(Ipv4Addr::LOCALHOST.into());
+        }
+        Self {
+            hosts,
+            servers,
+            search,
+            ndots,
+        }
+    }
+
+    /// Resolves a name.
+    pub(super) fn resolve(&self, sender: &Sender, name: &str) -> Resolution {
+        let listed = self.in_hosts(name);
+        if !listed.is_empty() {
+            return Resolution::Found(listed, "/etc/hosts".to_owned());
+        }
+        let (begun, mut outcome) = (Instant::now(), Resolution::Silent);
+        for name in self.candidates(name) {
+            let servers = self
+                .servers
+                .iter()
+                .take_while(|_| begun.elapsed() < PATIENCE);
+            let mut answers = servers.map(|server| ask(sender, *server, &name));
+            match answers.find(|answer| *answer != Resolution::Silent) {
+                Some(found @ Resolution::Found(..)) => return found,
+                Some(unknown) => outcome = unknown,
+                None => {}
+            }
+        }
+        outcome
+    }
+
+    fn in_hosts(&self, name: &str) -> Vec<IpAddr> {
+        let address = |line: &str| {
+            let mut words = line.split('#').next()?.split_ascii_whitespace();
+            let address = words.next()?.parse().ok()?;
+            words
+                .any(|word| word.eq_ignore_ascii_case(name))
+                .then_some(address)
+        };
+        self.hosts.lines().filter_map(address).collect()
+    }
+
+    /// The names to ask for, in order.
+    fn candidates(&self, name: &str) -> Vec<String> {
+        if name.ends_with('.') {
+            return vec![name.to_owned()];
+        }
+        let searched = self.search.iter().map(|domain| format!("{name}.{domain}"));
+        let mut names: Vec<String> = searched.collect();
+        let is_first = name.matches('.').count() >= self.ndots;
+        names.insert(if is_first { 0 } else { names.len() }, name.to_owned());
+        names
+    }
+}
+
+/// Asks one server for the addresses of exactly this name.
+pub(super) fn ask(sender: &Sender, server: IpAddr, name: &str) -> Resolution {
+    let mut found = Vec::new();
+    for kind in [A, AAAA] {
+        let Some(query) = query(name, kind) else {
+            return Resolution::Unknown;
+        };
+        let reply = exchange(sender, server, &query).ok();
+        match reply.and_then(|reply| answer(&reply, query.len())) {
+            Some((NO_ERROR, addresses)) => found.extend(addresses),
+            _ if !found.is_empty() => {}
+            Some((NO_SUCH_NAME, _)) => return Resolution::Unknown,
+            _ => return Resolution::Silent,
+        }
+    }
+    if found.is_empty() {
+        Resolution::Unknown
+    } else {
+        Resolution::Found(found, server.to_string())
+    }
+}
+
+fn exchange(sender: &Sender, server: IpAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let socket = sender.udp((server, DNS_PORT).into())?;
+    socket.set_read_timeout(Some(RETRY))?;
+    let mut reply = vec![0; 4096];
+    for _ in 0..ATTEMPTS {
+        socket.send(query)?;
+        match socket.recv(&mut reply) {
+            Ok(len) => {
+                reply.truncate(len);
+                return Ok(reply);
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Err(ErrorKind::TimedOut.into())
+}
+
+/// A recursive query (RFC 1035, section 4.1); none for what is no name.
+fn query(name: &str, kind: u16) -> Option<Vec<u8>> {
+    // Each query has a socket of its own, so any id does.
+    let mut bytes = vec![0x77, 0x66, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    for label in name.trim_end_matches('.').split('.') {
+        bytes.push(
+            u8::try_from(label.len())
+                .ok()
+                .filter(|len| (1..64).contains(len))?,
+        );
+        bytes.extend(label.as_bytes());
+    }
+    bytes.push(0);
+    bytes.extend([kind, 1].into_iter().flat_map(u16::to_be_bytes));
+    Some(bytes)
+}
+
+/// The code and the addresses of a reply, whose answers begin where the query ended.
+fn answer(reply: &[u8], query_len: usize) -> Option<(u8, Vec<IpAddr>)> {
+    let &[_, _, _, flags, _, _, high, low] = reply.first_chunk()?;
+    let (mut rest, mut addresses) = (reply.get(query_len..).unwrap_or_default(), Vec::new());
+    for _ in 0..u16::from_be_bytes([high, low]) {
+        let Some((kind, data, behind)) = record(rest) else {
+            break;
+        };
+        match kind {
+            A => addresses.extend(<[u8; 4]>::try_from(data).map(IpAddr::from)),
+            AAAA => addresses.extend(<[u8; 16]>::try_from(data).map(IpAddr::from)),
+            _ => {}
+        }
+        rest = behind;
+    }
+    Some((flags & 0xf, addresses))
+}
+
+/// The type and the data of a record, and what follows it.
+fn record(mut bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
+    // Its name is labels up to an empty one, or up to a pointer of two bytes.
+    let bytes = loop {
+        match *bytes.first()? {
+            0 => break bytes.get(1..)?,
+            0xc0.. => break bytes.get(2..)?,
+            len => bytes = bytes.get(usize::from(len) + 1..)?,
+        }
+    };
+    let (&[kind_high, kind_low, .., len_high, len_low], bytes) = bytes.split_first_chunk::<10>()?;
+    let (data, behind) = bytes.split_at_checked(u16::from_be_bytes([len_high, len_low]).into())?;
+    Some((u16::from_be_bytes([kind_high, kind_low]), data, behind))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_tried_in_the_order_of_the_c_library() {
+        let candidates = |conf, name| Resolver::new(String::new(), conf).candidates(name);
+        assert_eq!(candidates("search a b", "db"), ["db.a", "db.b", "db"]);
+        assert_eq!(candidates("search a", "db.x"), ["db.x", "db.x.a"]);
+        assert_eq!(
+            candidates("search a\noptions edns0 ndots:0", "db"),
+            ["db", "db.a"]
+        );
+        assert_eq!(candidates("search a", "db."), ["db."]);
+    }
+
+    #[test]
+    fn the_hosts_file_counts_and_no_server_means_the_local_one() {
+        let resolver = Resolver::new("10.0.0.1 a DB # c\n#10.0.0.2 db".to_owned(), "");
+        assert_eq!(resolver.in_hosts("db"), [IpAddr::from([10, 0, 0, 1])]);
+        assert!(resolver.in_hosts("c").is_empty());
+        assert_eq!(resolver.servers, [Ipv4Addr::LOCALHOST]);
+    }
+
+    #[test]
+    fn addresses_are_found_behind_an_alias_and_in_no_truncated_record() {
+        let query = query("db.x", A).unwrap();
+        let mut reply = query.clone();
+        reply[7] = 2;
+        reply.extend([0xc0, 12, 0, 5, 0, 1, 0, 0, 0, 1, 0, 3, 1, b'y', 0]);
+        reply.extend([1, b'y', 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4, 10, 0, 0, 7]);
+        assert_eq!(
+            answer(&reply, query.len()),
+            Some((NO_ERROR, vec![[10, 0, 0, 7].into()]))
+        );
+        for len in 0..reply.len() {
+            assert!(answer(&reply[..len], query.len()).is_none_or(|(_, found)| found.is_empty()));
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! API handlers that list the containers of all hosts, and look at one.
+
+use std::collections::BTreeMap;
+
+use axum::extract::State;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use weft_api::directory::Containers;
+use weft_api::inspection::{Inspect, Inspection};
+use weft_api::routes;
+use weft_api::survey::Survey;
+use weft_peer::{Answer, Details, Failure, Now, Peer, Pending};
+use weft_wire::PeerName;
+
+use super::{Body, Reply};
+use crate::daemon::Handle;
+use crate::inspection;
+
+pub(super) fn routes() -> Router<Handle> {
+    Router::new()
+        .route(routes::SURVEY, get(survey))
+        .route(routes::CONTAINERS, get(containers))
+        .route(routes::SURVEY_CONTAINERS, get(survey_containers))
+        .route(routes::INSPECT, post(inspect))
+}
+
+/// Has the peer ask other hosts, and waits for their answers.
+pub(super) async fn ask(
+    daemon: &Handle,
+    begin: impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + Send + 'static,
+) -> Result<(Survey, BTreeMap<PeerName, Details>), Failure> {
+    match daemon
+        .request(|daemon, now| begin(&mut daemon.peer, now))
+        .await?
+    {
+        ((), Answer::Survey(survey, details)) => Ok((survey, details)),
+        ((), Answer::Done | Answer::Address(_)) => {
+            Err(Failure::unavailable("the survey has no result"))
+        }
+    }
+}
+
+async fn survey(State(daemon): State<Handle>) -> Reply<Json<Survey>> {
+    Ok(Json(ask(&daemon, Peer::survey).await?.0))
+}
+
+pub(super) async fn containers(State(daemon): State<Handle>) -> Reply<Json<Containers>> {
+    list(&daemon, BTreeMap::new()).await
+}
+
+async fn survey_containers(State(daemon): State<Handle>) -> Reply<Json<Containers>> {
+    list(&daemon, ask(&daemon, Peer::survey_containers).await?.1).await
+}
+
+async fn list(daemon: &Handle, answers: BTreeMap<PeerName, Details>) -> Reply<Json<Containers>> {
+    let answers = answers.into_iter();
+    let told = answers.filter_map(|(peer, details)| Some((peer, details.containers?)));
+    let containers = daemon
+        .examine(Peer::directory, |directory| {
+            directory.containers(told.collect())
+        })
+        .await?;
+    Ok(Json(Containers { containers }))
+}
+
+async fn inspect(
+    State(daemon): State<Handle>,
+    Body(request): Body<Inspect>,
+) -> Reply<Json<Inspection>> {
+    if let Some(site) = daemon
+        .query(move |peer| peer.site(request.container))
+        .await?
+    {
+        return Ok(Json(inspection::inspect(site, request).await?));
+    }
+    let (_, mut answers) = ask(&daemon, move |peer, now| peer.inspect(request, now)).await?;
+    let why = match answers.pop_first().map(|(_, details)| details.inspection) {
+        Some(Some(inspection)) => return Ok(Json(inspection)),
+        Some(None) => "its host cannot inspect it, or runs a release that is too old for that",
+        None => "its host does not answer",
+    };
+    Err(Failure::unavailable(why).into())
+}
