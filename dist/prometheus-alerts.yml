@@ -17,7 +17,7 @@ groups:
           summary: "{{ $labels.instance }} is connected with no other host"
           description: "`weft status` there says why, `weft check` on another host what that sees."
       - alert: WeftPeersUnreachable
-        expr: weft_ipam_unreachable_owners > 0
+        expr: max without (state) (weft_peers{state="unreachable"}) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -50,3 +50,38 @@ groups:
         annotations:
           summary: "The router on {{ $labels.instance }} does not keep up"
           description: "Frames are lost there. Look for what else uses the processor, and for a container that floods the network."
+      - alert: WeftServiceWithoutBackends
+        expr: max by (service) (weft_service_backends) == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The service {{ $labels.service }} has no healthy backend"
+          description: "Its connections are refused. `weft service list` says why."
+      - alert: WeftGatewayDown
+        expr: max by (gateway) (weft_gateway_active) == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "No host carries the gateway {{ $labels.gateway }}"
+          description: "`weft gateway list` says why each host is passed over."
+      - alert: WeftPacketLoss
+        expr: rate(weft_peer_lost_packets_total[5m]) > 1 and rate(weft_peer_lost_packets_total[5m]) > 0.02 * rate(weft_peer_received_packets_total[5m])
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} loses packets from {{ $labels.peer }}"
+          description: "More than 2 % do not arrive. Look at the network between the hosts, and at their load."
+      - alert: WeftPolicyDenies
+        expr: sum by (policy) (rate(weft_policy_denied_packets_total[5m])) > 1
+        for: 15m
+        labels: { severity: info }
+        annotations:
+          summary: "The policy {{ $labels.policy }} keeps denying traffic"
+          description: "`weft policy denied` lists the flows on each host."
+      - alert: WeftMixedVersions
+        expr: count(count by (version) (weft_build_info)) > 1
+        for: 6h
+        labels: { severity: info }
+        annotations:
+          summary: "The hosts run {{ $value }} versions of weft"
+          description: "Finish the upgrade; `weft host list` has the version of each host."

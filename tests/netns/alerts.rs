@@ -19,7 +19,7 @@ fn alerts_and_panels_are_about_metrics_that_there_are() {
     if !possible() {
         return;
     }
-    let lab = Lab::up("alerts", 2, 1, &[]);
+    let lab = deployed("alerts");
     let lines = lab.task("host1", &["http-get", "127.0.0.1:6782", "/metrics"]);
     let known = lines.iter().filter_map(|line| line.strip_prefix("# TYPE "));
     let known: BTreeSet<&str> = known.filter_map(|line| line.split(' ').next()).collect();
@@ -32,11 +32,33 @@ fn alerts_and_panels_are_about_metrics_that_there_are() {
     let asked: BTreeSet<&str> = words.filter(|word| word.starts_with("weft_")).collect();
     assert!(asked.len() > 5, "{asked:?}");
     for name in asked {
-        let name = name.trim_end_matches("_total");
         assert!(known.contains(name), "{name} is not among {known:?}");
     }
-    // Nothing is wrong, so nothing of this rings.
     let values = metrics(&lab, "host1");
+    let of_host2 = |name: &str| {
+        let start = format!("weft_peer_{name}_total{{peer=\"host2\"");
+        *values
+            .iter()
+            .find(|(key, _)| key.starts_with(&start))
+            .unwrap()
+            .1
+    };
+    assert!(
+        of_host2("sent_bytes") > 0 && of_host2("received_bytes") > of_host2("received_packets")
+    );
+    assert_eq!(values["weft_service_backends{service=\"web\"}"], 1);
+    assert_eq!(values["weft_gateway_local{gateway=\"out\"}"], 1);
+    if let Some(programs) = prometheus() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("metrics");
+        std::fs::write(&file, lines.join("\n") + "\n").unwrap();
+        let mut promtool = Command::new(programs.join("promtool"));
+        run(promtool
+            .args(["check", "metrics"])
+            .stdin(std::fs::File::open(file).unwrap()))
+        .success();
+    }
+    // Nothing is wrong, so nothing of this rings.
     assert_eq!(values["weft_connections{state=\"established\"}"], 1);
     assert_eq!(values["weft_peers{state=\"unreachable\"}"], 0);
     assert_eq!(
@@ -46,16 +68,44 @@ fn alerts_and_panels_are_about_metrics_that_there_are() {
 
     // A host that is gone is still missed when it is no peer any more: alerts wait for minutes.
     lab.crash("host2");
-    let values = eventually("the peer is forgotten", GONE, || {
-        let values = metrics(&lab, "host1");
-        let known = |state| values[&format!("weft_peers{{state=\"{state}\"}}")];
-        ensure(
-            known("reachable") + known("unreachable") == 1,
-            "it is known",
-        )?;
-        Ok::<_, String>(values)
+    eventually("the peer is forgotten", GONE, || {
+        ensure(lab.report("host1").router.peers.len() == 1, "it is known")
     });
-    assert_eq!(values["weft_ipam_unreachable_owners"], 1);
+    eventually("it is missed", SOON, || {
+        let values = metrics(&lab, "host1");
+        let missed = [
+            "weft_peers{state=\"unreachable\"}",
+            "weft_ipam_unreachable_owners",
+        ]
+        .map(|name| values[name]);
+        ensure(missed == [1, 1], format!("{values:?}"))
+    });
+}
+
+/// Two hosts with a service, a gateway, and a policy that has denied something on the first.
+fn deployed(name: &str) -> Lab {
+    let lab = Lab::up(name, 2, 1, &[]);
+    let deploy = r#"weft attach --label app=web netns:c1
+        weft service add web --port 80 --label app=web
+        weft gateway add out --to 198.18.0.0/24 --host host1
+        echo '{ "metadata": { "name": "shut" }, "spec": {} }' | weft policy apply -"#;
+    lab.ok("host1", &["sh", "-ec", deploy]);
+    eventually("all is counted", GONE, || {
+        let _ = lab.ping("c2", "c1");
+        let values = metrics(&lab, "host1");
+        let denied =
+            "weft_policy_denied_packets_total{policy=\"default/shut\",direction=\"ingress\"}";
+        let counted = [
+            denied,
+            "weft_gateway_active{gateway=\"out\"}",
+            "weft_service_backends{service=\"web\"}",
+        ];
+        ensure(
+            counted.iter().all(|name| values.get(*name) > Some(&0)),
+            format!("{values:?}"),
+        )
+    });
+    lab
 }
 
 /// The query of each panel, as Grafana sends it.
@@ -96,6 +146,11 @@ fn each_alert_fires_when_it_should_and_only_then() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/netns/alerts/test.yml");
     let mut promtool = Command::new(programs.join("promtool"));
     run(promtool.args(["test", "rules"]).arg(tests)).success();
+    let alerts = Path::new(env!("CARGO_MANIFEST_DIR")).join("dist/prometheus-alerts.yml");
+    run(Command::new(programs.join("promtool"))
+        .args(["check", "rules"])
+        .arg(alerts))
+    .success();
 }
 
 #[test]
@@ -106,7 +161,7 @@ fn a_real_prometheus_reads_the_metrics_and_evaluates_every_alert_and_panel() {
     let Some(programs) = prometheus() else {
         return;
     };
-    let lab = Lab::up("prometheus", 2, 1, &[]);
+    let lab = deployed("prometheus");
     // Each panel becomes a rule, so that one answer tells how all queries went.
     let panels = panels();
     let rules = panels

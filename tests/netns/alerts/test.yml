@@ -14,6 +14,11 @@ tests:
       - { series: 'weft_ipam_conflicts{instance="a"}', values: 0x20 }
       - { series: 'weft_event_loop_longest_turn_seconds{instance="a"}', values: 0.01x20 }
       - { series: 'weft_drops_total{instance="a", reason="tap_full"}', values: 0+30x20 }
+      - { series: 'weft_service_backends{instance="a", service="web"}', values: 2x20 }
+      - { series: 'weft_gateway_active{instance="a", gateway="out"}', values: 1x20 }
+      - { series: 'weft_peer_lost_packets_total{instance="a", peer="b"}', values: 0+600x20 }
+      - { series: 'weft_peer_received_packets_total{instance="a", peer="b"}', values: 0+600000x20 }
+      - { series: 'weft_policy_denied_packets_total{instance="a", policy="default/db"}', values: 0+6x20 }
     alert_rule_test:
       - { eval_time: 19m, alertname: WeftRouterDown }
       - { eval_time: 19m, alertname: WeftAlone }
@@ -22,6 +27,10 @@ tests:
       - { eval_time: 19m, alertname: WeftAddressesWaitedFor }
       - { eval_time: 19m, alertname: WeftAddressConflict }
       - { eval_time: 19m, alertname: WeftOverloaded }
+      - { eval_time: 19m, alertname: WeftServiceWithoutBackends }
+      - { eval_time: 19m, alertname: WeftGatewayDown }
+      - { eval_time: 19m, alertname: WeftPacketLoss }
+      - { eval_time: 19m, alertname: WeftPolicyDenies }
   # One whose router is down.
   - interval: 1m
     input_series:
@@ -55,6 +64,7 @@ tests:
       - { series: 'weft_ready{instance="a"}', values: 1x24 }
       - { series: 'weft_connections{instance="a", state="established"}', values: 2x4 0x20 }
       - { series: 'weft_ipam_unreachable_owners{instance="a"}', values: 0x4 2x20 }
+      - { series: 'weft_peers{instance="a", state="unreachable"}', values: 0x4 2x20 }
       - { series: 'weft_warnings{instance="a"}', values: 0x4 3x20 }
       - { series: 'weft_ipam_pending_requests{instance="a"}', values: 0x4 1x20 }
       - { series: 'weft_ipam_conflicts{instance="a"}', values: 0x4 1x20 }
@@ -103,3 +113,50 @@ tests:
             exp_annotations:
               summary: The router on a does not keep up
               description: Frames are lost there. Look for what else uses the processor, and for a container that floods the network.
+  # A network whose hosts are well, and what runs on them is not.
+  - interval: 1m
+    input_series:
+      - { series: 'weft_service_backends{instance="a", service="web"}', values: 0x400 }
+      - { series: 'weft_gateway_active{instance="a", gateway="out"}', values: 0x400 }
+      - { series: 'weft_peer_lost_packets_total{instance="a", peer="b"}', values: 0+600x400 }
+      - { series: 'weft_peer_received_packets_total{instance="a", peer="b"}', values: 0+6000x400 }
+      - { series: 'weft_policy_denied_packets_total{instance="a", policy="default/db"}', values: 0+600x400 }
+      - { series: 'weft_build_info{instance="a", version="1"}', values: 1x400 }
+      - { series: 'weft_build_info{instance="b", version="2"}', values: 1x400 }
+    alert_rule_test:
+      - { eval_time: 5h, alertname: WeftMixedVersions }
+      - eval_time: 370m
+        alertname: WeftServiceWithoutBackends
+        exp_alerts:
+          - exp_labels: { severity: critical, service: web }
+            exp_annotations:
+              summary: "The service web has no healthy backend"
+              description: "Its connections are refused. `weft service list` says why."
+      - eval_time: 370m
+        alertname: WeftGatewayDown
+        exp_alerts:
+          - exp_labels: { severity: critical, gateway: out }
+            exp_annotations:
+              summary: "No host carries the gateway out"
+              description: "`weft gateway list` says why each host is passed over."
+      - eval_time: 370m
+        alertname: WeftPacketLoss
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, peer: b }
+            exp_annotations:
+              summary: "a loses packets from b"
+              description: "More than 2 % do not arrive. Look at the network between the hosts, and at their load."
+      - eval_time: 370m
+        alertname: WeftPolicyDenies
+        exp_alerts:
+          - exp_labels: { severity: info, policy: default/db }
+            exp_annotations:
+              summary: "The policy default/db keeps denying traffic"
+              description: "`weft policy denied` lists the flows on each host."
+      - eval_time: 370m
+        alertname: WeftMixedVersions
+        exp_alerts:
+          - exp_labels: { severity: info }
+            exp_annotations:
+              summary: "The hosts run 2 versions of weft"
+              description: "Finish the upgrade; `weft host list` has the version of each host."
