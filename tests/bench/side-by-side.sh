@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# side-by-side.sh - every case of the table in docs/performance.md, weft beside its peers, and what became of the targets.
+# side-by-side.sh - every case of the table in docs/internals/benchmarks.md, weft beside its peers, and what became of the targets.
 #
 #   tests/bench/side-by-side.sh HARNESS [-r ROUNDS] [-o FOLDER] [-k] [-q] [PART...]
 #

@@ -1,9 +1,11 @@
-//! `examples/three-tiers`, with the commands of its page as they are printed.
+//! The commands of the README and the tutorial, as they are printed.
 
-use std::fs;
+use std::path::Path;
+use std::{fs, iter};
 
 use super::bed::{Bed, tool};
 use super::command::{SOON, ensure, eventually};
+use super::networks::network_is_there;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/three-tiers");
 
@@ -15,60 +17,90 @@ pub(crate) fn compose() -> String {
         .to_string()
 }
 
-#[test]
-fn three_tiers_run_on_three_hosts_as_printed() {
-    let bed = Bed::up(3);
-    bed.launch(&[]);
+/// Runs the blocks of a page whose lines begin with a prompt, such as `node01# `, and compares what they print.
+fn follow(bed: &Bed, page: &str) {
     bed.on_all(|bed, host| {
         let plugins = "/usr/local/lib/docker/cli-plugins";
-        bed.sh(
-            host,
-            &format!(
-                "mkdir -p {plugins}; ln -sf {} {plugins}/; cp -r {FOLDER} /run/example",
-                compose()
-            ),
-        );
-        bed.sh(
-            host,
-            "cp $(command -v weft) /usr/local/bin/; rm /run/bin/weft",
-        );
+        let built = "/run/clone/target/release";
+        bed.sh(host, &format!("mkdir -p {plugins} {built}; ln -sf {} {plugins}/; cp -r {FOLDER}/. /run/clone", compose()));
+        bed.sh(host, &format!("ln -s $(realpath $(command -v weft)) {built}/weft; cp {built}/weft /usr/local/bin/; rm /run/bin/weft"));
     });
-    let page = fs::read_to_string(format!("{FOLDER}/README.md")).unwrap();
-    let mut lines = page
-        .split("```\n")
-        .skip(1)
-        .step_by(2)
-        .flat_map(str::lines)
+    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).unwrap();
+    let blocks = page.split("```console\n").skip(1);
+    let mut lines = blocks
+        .flat_map(|block| block.split("```").next().unwrap().lines())
         .peekable();
+    assert!(lines.peek().is_some(), "the page has another form");
     while let Some(line) = lines.next() {
         let (at, command) = line.split_once("# ").unwrap();
-        let mut expected = String::new();
-        while let Some(printed) = lines.next_if(|next| !next.contains("# ")) {
-            expected += &format!("{printed}\n");
-        }
-        let hosts = bed
+        let expected: Vec<&str> =
+            iter::from_fn(|| lines.next_if(|next| !next.contains("# "))).collect();
+        let hosts: Vec<_> = bed
             .names()
             .into_iter()
-            .filter(|host| at == "all" || at == host);
-        assert_ne!(hosts.clone().count(), 0, "{line}");
-        for host in &hosts.collect::<Vec<_>>() {
-            let run = || bed.on(host, &["sh", "-c", &format!("cd /run/example; {command}")]);
-            if command == "systemctl restart docker" {
-                bed.stop_docker(host);
-                bed.start_docker(host);
-            } else if expected.is_empty() {
-                run().success();
-            } else {
-                eventually(command, SOON * 2, || {
-                    let outcome = run();
-                    ensure(
-                        outcome.printed.clone() + &outcome.said == expected,
-                        format!("{outcome:?}"),
-                    )
-                });
-            }
+            .filter(|host| at == "all" || at == host)
+            .collect();
+        assert!(!hosts.is_empty(), "{line}");
+        for host in &hosts {
+            carry_out(bed, host, command, &expected.join("\n"));
         }
     }
+}
+
+/// These hosts have neither systemd nor ssh.
+fn carry_out(bed: &Bed, host: &str, command: &str, expected: &str) {
+    let run = || bed.on(host, &["sh", "-c", &format!("cd /run/clone; {command}")]);
+    if command == "systemctl restart docker" {
+        bed.stop_docker(host);
+        bed.start_docker(host);
+    } else if let ["scp", "-p", file, to] = command.split(' ').collect::<Vec<_>>()[..] {
+        let (other, folder) = to.split_once(':').unwrap();
+        let text = bed.ok(host, &["cat", file]);
+        bed.sh(
+            other,
+            &format!(
+                "umask 077; echo {} >{folder}/$(basename {file})",
+                text.trim()
+            ),
+        );
+    } else if expected.is_empty() {
+        run().success();
+    } else {
+        eventually(command, SOON * 2, || {
+            let outcome = run();
+            ensure(
+                form(&(outcome.printed.clone() + &outcome.said)) == form(expected),
+                format!("{outcome:?}"),
+            )
+        });
+    }
+    // A reader takes a moment to type the next command.
+    if command.starts_with("weft launch") {
+        network_is_there(bed, host);
+    }
+}
+
+/// The words of a text without its headings, which only a terminal gets, and without addresses and times.
+fn form(text: &str) -> Vec<&str> {
+    let lines = text.lines().filter(|line| !line.starts_with("NAME "));
+    let is_measured =
+        |word: &str| word.contains('.') && word.starts_with(|c: char| c.is_ascii_digit());
+    lines
+        .flat_map(str::split_whitespace)
+        .map(|word| if is_measured(word) { "…" } else { word })
+        .collect()
+}
+
+#[test]
+fn the_readme_runs_on_two_hosts_as_printed() {
+    follow(&Bed::up(2), "README.md");
+}
+
+#[test]
+fn the_tutorial_runs_on_three_hosts_as_printed() {
+    let bed = Bed::up(3);
+    bed.launch(&[]);
+    follow(&bed, "docs/tutorial.md");
     eventually("nothing is left", SOON, || {
         let left = bed.sh(
             "node01",

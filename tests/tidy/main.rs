@@ -111,6 +111,46 @@ fn every_test_that_the_page_on_faults_names_is_there() {
 }
 
 #[test]
+fn every_link_of_the_manual_leads_to_a_page_and_a_heading() {
+    let mut broken = Vec::new();
+    for page in files(".md") {
+        let text = fs::read_to_string(&page).unwrap();
+        let links = text
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split(')').next());
+        for link in links.filter(|link| !link.contains(':')) {
+            let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if path.is_empty() {
+                page.clone()
+            } else {
+                page.with_file_name(path)
+            };
+            let has_anchor =
+                || anchors(&fs::read_to_string(&target).unwrap()).any(|one| one == anchor);
+            if !target.exists() || !(anchor.is_empty() || has_anchor()) {
+                broken.push(format!("{}: {link}", page.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
+}
+
+/// The anchors of a page's headings, as GitHub makes them.
+fn anchors(page: &str) -> impl Iterator<Item = String> {
+    page.lines()
+        .filter(|line| line.starts_with('#'))
+        .map(|line| {
+            let heading = line
+                .trim_start_matches('#')
+                .trim()
+                .to_lowercase()
+                .replace(' ', "-");
+            heading.replace(|c: char| !c.is_alphanumeric() && c != '-' && c != '_', "")
+        })
+}
+
+#[test]
 fn the_service_is_started_again_however_often_it_fails() {
     let unit = fs::read_to_string(root().join("dist/weft.service")).unwrap();
     // systemd ignores a setting that is in another section than its own.
@@ -124,6 +164,10 @@ fn root() -> &'static Path {
 }
 
 fn sources() -> Vec<PathBuf> {
+    files(".rs")
+}
+
+fn files(suffix: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![root().to_owned()];
     while let Some(folder) = folders.pop() {
@@ -132,7 +176,7 @@ fn sources() -> Vec<PathBuf> {
             let name = path.file_name().unwrap().to_string_lossy().into_owned();
             if path.is_dir() && name != "target" && !name.starts_with('.') {
                 folders.push(path);
-            } else if name.ends_with(".rs") {
+            } else if name.ends_with(suffix) {
                 found.push(path);
             }
         }

@@ -47,7 +47,7 @@ cargo xtask kubernetes [--proxy iptables|nftables] [--debug] [NAME,…]
 cargo xtask manifest
                     writes dist/kubernetes.yaml from the Helm chart
 cargo xtask machines [--short] [--steps N,…] [--hold] [--images] [SUITE,…]
-                    README to the letter on whole machines of Debian 12, 13 and unstable, which are then
+                    the manual to the letter on whole machines of Debian 12, 13 and unstable, which are then
                     restarted, cut off and firewalled (root); --short takes two machines and fewer steps,
                     --steps takes some of them only, --hold lets you look in after a failure, --images only makes
                     the machines' disks

@@ -1,4 +1,4 @@
-//! `cargo xtask machines`: README to the letter on whole machines of several Debian releases in one network,
+//! `cargo xtask machines`: the manual to the letter on whole machines of several Debian releases in one network,
 //! each with its own kernel, systemd, Docker, AppArmor and firewall; and then what happens to machines.
 //!
 //! After each step every container must run and reach every other one by name, and a stream between two hosts
@@ -7,8 +7,8 @@
 
 mod image;
 mod machine;
+mod manual;
 mod packaging;
-mod readme;
 mod stream;
 
 use std::io;
@@ -19,7 +19,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use self::machine::{Lan, Machine};
-use self::readme::Readme;
+use self::manual::Manual;
 use self::stream::rate;
 use crate::debian::finish;
 use crate::step::cargo;
@@ -129,7 +129,7 @@ struct Step {
 
 const STEPS: &[Step] = &[
     Step {
-        name: "service and Docker by README",
+        name: "service and Docker by the manual",
         always: true,
         work: |site| site.install(),
     },
@@ -179,7 +179,7 @@ const STEPS: &[Step] = &[
         work: |site| site.upgrade_package(),
     },
     Step {
-        name: "the image by README takes the service's place",
+        name: "the image by the manual takes the service's place",
         always: false,
         work: |site| site.image(),
     },
@@ -198,7 +198,7 @@ const STEPS: &[Step] = &[
 /// All machines, and what is on them.
 struct Site<'a> {
     machines: Vec<Machine<'a>>,
-    readme: Readme,
+    manual: Manual,
     password: String,
     /// The share of the machines' own throughput that streams between containers must have.
     least: f64,
@@ -213,7 +213,7 @@ impl<'a> Site<'a> {
             .map(|(at, suite)| Machine::new(lan, at + 1, suite));
         let mut site = Self {
             machines: machines.collect::<Result<_, _>>()?,
-            readme: Readme::read()?,
+            manual: Manual::read()?,
             password: finish(Command::new(weft).arg("password"))?
                 .trim()
                 .to_owned(),
@@ -273,7 +273,7 @@ impl<'a> Site<'a> {
             .try_for_each(Machine::wait_until_up)
     }
 
-    /// What a reader has before the first command of README: the built project, and an image called `alpine`.
+    /// What a reader has before the first command of the manual: the built project, and an image called `alpine`.
     fn prepare(machine: &Machine<'_>, program: &Path) -> Result<(), String> {
         // Docker has to kill containers that ignore SIGTERM, and gives itself 15 s for all. If it is not done by then,
         // release 20.10 cannot start them again ("task already exists").
@@ -291,10 +291,10 @@ impl<'a> Site<'a> {
         Ok(())
     }
 
-    /// Runs commands of README on a machine, in the project's folder, with the hosts' names filled in.
-    fn by_readme(&self, machine: &Machine<'_>, with: &str) -> Result<String, String> {
+    /// Runs commands of the manual on a machine, in the project's folder, with the hosts' names filled in.
+    fn by_manual(&self, machine: &Machine<'_>, with: &str) -> Result<String, String> {
         let number = machine.number;
-        let commands = self.readme.commands(with)?;
+        let commands = self.manual.commands(with)?;
         let commands = commands
             .replace("HOST1", "h1")
             .replace("HOST2", "h2")
@@ -307,11 +307,11 @@ impl<'a> Site<'a> {
 
     fn install(&mut self) -> Result<(), String> {
         self.on_all(|machine| {
-            self.by_readme(machine, "systemctl enable --now weft")?;
+            self.by_manual(machine, "systemctl enable --now weft")?;
             // Machines that are all open would reach each other too.
             machine.sh("weft report --format '{{router.encryption}}' | grep -x enabled")?;
             machine.sh("stat -c %a /etc/default/weft | grep -x 600")?;
-            self.by_readme(machine, "weft setup docker")?;
+            self.by_manual(machine, "weft setup docker")?;
             let number = machine.number;
             // What people rely on after a reboot.
             machine.sh(&format!("docker update --restart=always app{number}"))?;
@@ -336,7 +336,7 @@ impl<'a> Site<'a> {
         self.sh_on_all("sed -i /^WEFT_TRUSTED_SUBNETS=/d /etc/default/weft; systemctl restart weft")
     }
 
-    /// The ports that README names are open on one machine, and nothing else.
+    /// The ports that the manual names are open on one machine, and nothing else.
     fn firewall(&mut self) -> Result<(), String> {
         let allow = "ufw allow 22/tcp; ufw allow 6783/tcp; ufw allow 6783/udp; ";
         self.machines[0].sh(&format!("{allow} ufw --force enable"))?;

@@ -4,7 +4,7 @@ use super::{BOOTED, Site};
 use crate::release::{image, package};
 use crate::{program, project};
 
-/// By these words README's commands for the image are found.
+/// By these words the manual's commands for the image are found.
 const RUN_IMAGE: &str = "docker run -d --name weft ";
 /// As on a machine that nobody looks at.
 const INSTALL: &str = "DEBIAN_FRONTEND=noninteractive apt-get install -y ./weft.deb";
@@ -20,7 +20,7 @@ impl Site<'_> {
                  bin sbin lib lib64 usr/bin usr/sbin usr/lib64 usr/lib/x86_64-linux-gnu etc 2>/dev/null | \
                  docker import - debian:bookworm-slim")?;
         last.sh("systemctl disable --now weft")?;
-        self.by_readme(last, RUN_IMAGE).map(drop)
+        self.by_manual(last, RUN_IMAGE).map(drop)
     }
 
     /// The release's image replaces that one. It has to bring back a rule that iptables needs for weft's frames.
@@ -28,7 +28,7 @@ impl Site<'_> {
         let last = self.machines.last().ok_or("there are no machines")?;
         last.put(&image::router(&program()?)?, "weft/image.tar")?;
         last.sh("docker rm -f weft && iptables -F DOCKER-USER")?;
-        let commands = self.readme.commands(RUN_IMAGE)?.replace("HOST1", "h1");
+        let commands = self.manual.commands(RUN_IMAGE)?.replace("HOST1", "h1");
         let load = concat!(
             "docker load -i image.tar && docker tag weft:",
             env!("CARGO_PKG_VERSION"),

@@ -1,6 +1,6 @@
 //! The packages for Debian and Ubuntu, and for Fedora and RHEL.
 //!
-//! The same files as README installs by hand, but below `/usr`, where packages belong.
+//! The same files as the manual installs by hand, but below `/usr`, where packages belong.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,26 +1,31 @@
-//! The commands of README.md, as a reader would copy them.
+//! The manual's commands for installing, as a reader would copy them.
 
 use std::fs;
 
 use crate::{failed_at, project};
 
-/// README.md's blocks of commands.
+/// The blocks of commands of the pages on installing and on Docker.
 #[derive(Debug)]
-pub(super) struct Readme(Vec<String>);
+pub(super) struct Manual(Vec<String>);
 
-impl Readme {
+impl Manual {
     pub(super) fn read() -> Result<Self, String> {
-        let path = project().join("README.md");
-        let text = fs::read_to_string(&path).map_err(failed_at(&path))?;
-        Ok(Self(blocks(&text)))
+        let mut all = Vec::new();
+        for page in ["docs/install.md", "docs/docker.md"] {
+            let path = project().join(page);
+            all.extend(blocks(
+                &fs::read_to_string(&path).map_err(failed_at(&path))?,
+            ));
+        }
+        Ok(Self(all))
     }
 
-    /// The block that has these words.
+    /// The first block that has these words.
     pub(super) fn commands(&self, with: &str) -> Result<&String, String> {
         self.0
             .iter()
             .find(|block| block.contains(with))
-            .ok_or_else(|| format!("README.md has no commands with `{with}`"))
+            .ok_or_else(|| format!("the manual has no commands with `{with}`"))
     }
 }
 
