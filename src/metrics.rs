@@ -220,7 +220,7 @@ fn neighbours(page: &mut Page, report: &Report, traffic: &[(PeerName, Traffic)])
         .filter_map(|c| c.peer.zip(c.rtt_us));
     for (peer, micros) in measured.take(MAX_PEERS) {
         round_trips
-            .get_or_create(&escaped(labels(peer)))
+            .get_or_create(&labels(peer))
             .set(micros as f64 / 1e6);
     }
     page.0.register(
@@ -466,7 +466,7 @@ impl Page {
     ) {
         let family = Family::<Labels, Gauge>::default();
         for (value, count) in counts {
-            let labels = escaped(vec![(label, value.to_string())]);
+            let labels = vec![(label, value.to_string())];
             family.get_or_create(&labels).set(number(count));
         }
         self.0.register(name, help, family);
@@ -494,7 +494,7 @@ impl Page {
     ) {
         let family = Family::<Labels, Counter>::default();
         for (labels, count) in series {
-            family.get_or_create(&escaped(labels)).inc_by(count);
+            family.get_or_create(&labels).inc_by(count);
         }
         self.0.register(name, help, family);
     }
@@ -507,17 +507,6 @@ impl Page {
             Err(_) => END.to_owned(),
         }
     }
-}
-
-/// The encoder writes label values as they are, and other hosts choose their own nicknames.
-fn escaped(mut labels: Labels) -> Labels {
-    for (_, value) in &mut labels {
-        *value = value
-            .replace('\\', r"\\")
-            .replace('"', r#"\""#)
-            .replace('\n', r"\n");
-    }
-    labels
 }
 
 /// What these peers own together. One peer's share of an IPv6 pool alone can fill 64 bits.
