@@ -67,9 +67,10 @@ pub(super) fn name(key: &NetworkKey) -> String {
 fn networks(report: &Report) -> Table {
     let row = |network: &Network| {
         let members = network.peers.iter();
-        let hosts = match network.key {
-            NetworkKey::Default => "all".to_owned(),
-            _ => joined(members.map(|peer| report.router.host_name(*peer)), ","),
+        let hosts = if network.key == NetworkKey::Default {
+            "all".to_owned()
+        } else {
+            joined(members.map(|peer| report.router.host_name(*peer)), ",")
         };
         vec![name(&network.key), or_dash(network.bridge.as_ref()), hosts]
     };

@@ -77,7 +77,7 @@ async fn everywhere(caller: &mut Caller, targets: &[Which]) -> Done {
     if !untold.is_empty() {
         let hosts = joined(untold, ", ");
         caller.output.note(&format!(
-            "some labels are not known on {hosts}; release 0.2.0 does not tell them"
+            "some labels are not known on {hosts}; routers up to release 0.2.0 do not report them"
         ));
     }
     caller.list(

@@ -183,7 +183,7 @@ impl<'a> Trace<'a> {
                 self.steps.pass(self.us, found);
                 Ok(addresses)
             }
-            failure => blocked(
+            failure @ (Resolution::Unknown | Resolution::Silent) => blocked(
                 self.us,
                 self.why_unresolved(target, &on_weft?, &resolver, &failure),
             ),
@@ -231,7 +231,7 @@ impl<'a> Trace<'a> {
                     "{cannot}: its resolv.conf does not search {domain}; use the name {full}, or give it --dns-search={domain}"
                 )
             }
-            _ => {
+            Resolution::Found(..) | Resolution::Silent => {
                 let outcome = if *failure == Resolution::Silent {
                     "gives no answer"
                 } else {

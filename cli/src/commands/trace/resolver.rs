@@ -66,8 +66,9 @@ impl Resolver {
                 }
                 Some("search" | "domain") => search = words.map(str::to_owned).collect(),
                 Some("options") => {
-                    let given = words.filter_map(|word| word.strip_prefix("ndots:")?.parse().ok());
-                    ndots = given.last().unwrap_or(ndots);
+                    let mut given =
+                        words.filter_map(|word| word.strip_prefix("ndots:")?.parse().ok());
+                    ndots = given.next_back().unwrap_or(ndots);
                 }
                 _ => {}
             }
