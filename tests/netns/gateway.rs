@@ -203,7 +203,7 @@ fn subnets_behind_hosts_are_reached_by_either_family() {
 
     // What makes no sense is refused, with what to do.
     for (words, said) in [
-        (&["out"][..], "--for all"),
+        (&["out"][..], "--label all"),
         (&["out", "--for=all"], "--host"),
         (
             &["o t", "--to=10.8.0.0/16", "--host=host1"],
