@@ -4,7 +4,7 @@ use std::fs;
 
 use super::{Engine, HOST};
 use crate::bed::Bed;
-use crate::command::{run, words};
+use crate::command::{SOON, ensure, eventually, run, words};
 
 /// Where engines keep what they like, such as the names of networks that containers were on.
 const OF_ENGINES: &str = "/(docker|containerd|containers/storage|nomad|cni/results|libpod)/";
@@ -50,5 +50,9 @@ pub(super) fn check<E: Engine>(bed: &Bed) {
     );
     let files = run(words(&["sh", "-c", &list]).current_dir(bed.disk(HOST))).printed;
     assert_eq!(files, "");
-    assert_eq!(bed.on(HOST, &["pgrep", "-af", "^[^ ]*weft"]).printed, "");
+    // The plugin and the proxy end when they notice that their sockets are gone.
+    eventually("no process is left", SOON, || {
+        let left = bed.on(HOST, &["pgrep", "-af", "^[^ ]*weft"]).printed;
+        ensure(left.is_empty(), left)
+    });
 }
