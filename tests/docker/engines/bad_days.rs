@@ -47,6 +47,7 @@ pub(super) fn check<E: Engine>(bed: &mut Bed) {
     has_names::<E>(bed);
 
     println!("== the power fails");
+    E::before_power_fails(bed);
     bed.power_off(HOST);
     bed.power_on(HOST);
     launch(bed);

@@ -129,6 +129,14 @@ impl Engine for Swarm {
         assert_eq!(bed.sh(HOST, "docker plugin ls -q"), "");
     }
 
+    fn before_power_fails(bed: &Bed) {
+        // A task has ended, and the manager will never get to release its address.
+        bed.sh(
+            HOST,
+            "curl -sf -X POST --unix-socket /run/weft/weft.sock http://weft/ip/docker-swarm:0",
+        );
+    }
+
     fn release(bed: &Bed) {
         bed.sh(HOST, "docker service rm $(docker service ls -q)");
         for network in ["dual", "blue"] {

@@ -54,6 +54,9 @@ trait Engine {
         name.to_owned()
     }
 
+    /// Leaves what a power failure at the worst moment would.
+    fn before_power_fails(_: &Bed) {}
+
     /// What has to be removed by hand before `weft uninstall --force`.
     fn release(_: &Bed) {}
 }

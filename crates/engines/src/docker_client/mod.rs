@@ -7,6 +7,7 @@ mod call;
 mod daemon;
 pub(crate) mod model;
 mod names;
+pub(crate) mod swarm;
 
 use std::ffi::OsStr;
 use std::net::IpAddr;

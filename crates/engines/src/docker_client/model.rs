@@ -131,6 +131,35 @@ objects! {
 
     struct IpamConfig {
         subnet: Option<String> = "Subnet",
+        gateway: String = "Gateway",
+        auxiliary: BTreeMap<String, String> = "AuxiliaryAddresses",
+    }
+
+    /// An item of `GET /tasks`.
+    struct Task {
+        status: TaskStatus = "Status",
+        attachments: Vec<TaskAttachment> = "NetworksAttachments",
+    }
+
+    struct TaskStatus {
+        state: String = "State",
+    }
+
+    struct TaskAttachment {
+        addresses: Vec<String> = "Addresses",
+    }
+
+    /// An item of `GET /services`.
+    struct SwarmService {
+        endpoint: ServiceEndpoint = "Endpoint",
+    }
+
+    struct ServiceEndpoint {
+        virtual_ips: Vec<VirtualIp> = "VirtualIPs",
+    }
+
+    struct VirtualIp {
+        address: String = "Addr",
     }
 
     /// `GET /plugins/NAME/json`.

@@ -28,6 +28,8 @@ pub(crate) const ENDPOINT: &str =
 pub(crate) struct Contents {
     pub(crate) containers: BTreeMap<&'static str, Value>,
     pub(crate) networks: Vec<Value>,
+    pub(crate) tasks: Vec<Value>,
+    pub(crate) services: Vec<Value>,
     pub(crate) events: Option<mpsc::Receiver<Bytes>>,
     /// Ids of containers that were started, and whether that goes well.
     pub(crate) started: Vec<String>,
@@ -54,6 +56,8 @@ impl FakeDocker {
             .route("/networks", get(networks))
             .route("/networks/create", post(create_network))
             .route("/networks/{id}", delete(remove_network))
+            .route("/tasks", get(tasks))
+            .route("/services", get(services))
             .route("/events", get(events))
             .with_state(Arc::clone(&contents));
         let dir = TempDir::new().unwrap();
@@ -154,6 +158,14 @@ async fn start(State(contents): Shared, Path(id): Path<String>) -> Response {
 
 async fn networks(State(contents): Shared) -> Json<Vec<Value>> {
     Json(contents.lock().unwrap().networks.clone())
+}
+
+async fn tasks(State(contents): Shared) -> Json<Vec<Value>> {
+    Json(contents.lock().unwrap().tasks.clone())
+}
+
+async fn services(State(contents): Shared) -> Json<Vec<Value>> {
+    Json(contents.lock().unwrap().services.clone())
 }
 
 async fn create_network(State(contents): Shared, Json(mut asked): Json<Value>) -> Response {

@@ -127,7 +127,7 @@ async fn scan(
 ) -> BTreeSet<(ContainerId, IpAddr)> {
     let report = dockerd.0.router.status().await.unwrap();
     let used = addresses_in_use().await.unwrap();
-    free_unused(&dockerd.0, &report, &used, suspects)
+    free_unused(&dockerd.0, &report, &used, &Default::default(), suspects)
         .await
         .unwrap()
 }

@@ -6,7 +6,8 @@
 //!
 //! An address is left over if dockerd could not release it because one side was down, or if it was kept and never
 //! reclaimed. Such an address has no interface. An interface follows its address request within milliseconds, so an
-//! address without one in two checks a minute apart belongs to no container.
+//! address without one in two checks a minute apart belongs to no container. The same goes for an address that a
+//! swarm's manager has asked for, and that the swarm does not list.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,8 +23,9 @@ use weft_api::{ContainerId, Report};
 use super::docker_network::{passes, reconcile_network};
 use super::link::addresses_in_use;
 use super::reserved_addresses::Daemon;
-use super::{HOLDER_PREFIX, Plugin, known};
+use super::{HOLDER_PREFIX, Plugin, SWARM_PREFIX, is_our_driver, known};
 use crate::calls::unless_not_found;
+use crate::docker_client::swarm::SwarmAddresses;
 use crate::docker_client::{Docker, DockerError, Event, NO_EVENTS};
 
 /// weft's own call: returns once Docker's network has been checked and, if possible, created.
@@ -190,13 +192,25 @@ async fn reconcile_addresses(
     let running = containers.iter().filter(|container| container.running);
     let ends = running.flat_map(|container| &container.endpoints);
     used.extend(ends.flat_map(|end| end.addresses.iter().copied()));
-    free_unused(plugin, &report, &used, suspects).await
+    let mut swarm = SwarmAddresses::default();
+    if report
+        .holders()
+        .any(|held| held.container.as_str().starts_with(SWARM_PREFIX))
+    {
+        // A node that is no manager any more cannot tell.
+        swarm = docker
+            .swarm_addresses(is_our_driver)
+            .await
+            .unwrap_or_default();
+    }
+    free_unused(plugin, &report, &used, &swarm, suspects).await
 }
 
 pub(super) async fn free_unused(
     plugin: &Plugin,
     report: &Report,
     used: &BTreeSet<IpAddr>,
+    swarm: &SwarmAddresses,
     suspects: &BTreeSet<Held>,
 ) -> anyhow::Result<BTreeSet<Held>> {
     let mut left = BTreeSet::new();
@@ -205,7 +219,11 @@ pub(super) async fn free_unused(
     let held = pools
         .flat_map(|pool| &pool.holders)
         .map(|held| (held.container.clone(), held.cidr.addr()));
-    for (id, addr) in held.filter(|(id, addr)| is_endpoints(id) && !used.contains(addr)) {
+    let is_unused = |(id, addr): &Held| {
+        let is_of_swarm = id.as_str().starts_with(SWARM_PREFIX) && swarm.is_unused(*addr);
+        (id.as_str().starts_with(HOLDER_PREFIX) || is_of_swarm) && !used.contains(addr)
+    };
+    for (id, addr) in held.filter(is_unused) {
         if !suspects.contains(&(id.clone(), addr)) || !plugin.reserved_addresses.begin(&id) {
             left.insert((id, addr));
             continue;
@@ -214,8 +232,4 @@ pub(super) async fn free_unused(
         unless_not_found(plugin.router.free(&id, addr).await)?;
     }
     Ok(left)
-}
-
-fn is_endpoints(id: &ContainerId) -> bool {
-    id.as_str().starts_with(HOLDER_PREFIX)
 }
