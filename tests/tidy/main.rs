@@ -15,6 +15,7 @@ use std::{env, fs};
 /// The crates that take time, randomness and bytes as arguments. `weft-api` is pure without its feature `client`.
 const PURE: &[&str] = &[
     "weft-wire",
+    "weft-trust",
     "weft-router",
     "weft-ipam",
     "weft-dns",

@@ -1,0 +1,26 @@
+//! Who belongs to a network, and who may change it: keys, certificates and invitations.
+//!
+//! ```text
+//!   network key ──▶ certificate of an admin host ──▶ certificate of a member; policies, services, gateways
+//!        └────────▶ anything
+//!   a host's own key ──▶ what it says of itself
+//! ```
+//!
+//! All signatures are Ed25519, of a SHA-256 [`Digest`] that names its [`Purpose`]. Nothing here has state: an
+//! [`Authority`] is what a host knows at one moment, and judges by. `docs/internals/decisions/0034-certificates.md` has
+//! the threat model.
+#![forbid(unsafe_code)]
+
+mod authority;
+mod certificate;
+mod key;
+mod text;
+mod token;
+
+pub use authority::{Authority, Distrust, Member, Rank};
+pub use certificate::{Admin, AdminSignature, Certificate, Role, Signer, Subject};
+pub use key::{
+    Digest, Fingerprint, Hasher, PublicKey, Purpose, Signature, SigningKey, Verify, assume, verify,
+};
+pub use text::Binary;
+pub use token::{InvitationId, Token, TokenError};

@@ -1,0 +1,175 @@
+//! The token that `weft invite` prints.
+//!
+//! ```text
+//!  weft1_ base64url( network (16) | secret (32) | expiry (8) | addresses, with commas between | checksum (4) )
+//! ```
+//!
+//! The secret never leaves the new host. It gives the key of the handshake, and a signing key of which the network
+//! knows only the public half. So not even a member can use an invitation that it has seen.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+use weft_wire::Malformed;
+use weft_wire::codec::{Reader, Writer};
+use weft_wire::hex::hex;
+use zeroize::Zeroizing;
+
+use crate::key::{Fingerprint, Hasher, Purpose, SigningKey, first};
+use crate::text::{decode, encode};
+
+const PREFIX: &str = "weft1_";
+
+/// All that a new host needs.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Token {
+    /// The network, by which the new host knows its admins.
+    pub network: Fingerprint,
+    /// Random.
+    pub secret: Zeroizing<[u8; 32]>,
+    /// When it expires, in Unix seconds. Only the admin's copy of this counts.
+    pub expires: u64,
+    /// Where to ask, as HOST:PORT.
+    pub addresses: Vec<String>,
+}
+
+/// Names an invitation, without giving it away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct InvitationId(pub [u8; 4]);
+
+/// Why a text is no token. It says nothing of the text, which may be most of a secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum TokenError {
+    /// It does not begin like one.
+    #[error(
+        "this is no invitation, which begins with {PREFIX}: run `weft invite` on an admin host"
+    )]
+    NoToken,
+    /// Its checksum is wrong.
+    #[error(
+        "the invitation was altered or cut short: copy the whole line that `weft invite` printed"
+    )]
+    Altered,
+}
+
+impl Token {
+    /// The key that signs the new host's application.
+    pub fn key(&self) -> SigningKey {
+        SigningKey::derive(&self.secret)
+    }
+
+    /// The pre-shared key of the handshake.
+    pub fn psk(&self) -> Zeroizing<[u8; 32]> {
+        Hasher::new(Purpose::Invitation)
+            .bytes(self.secret.as_slice())
+            .finish()
+            .into()
+    }
+
+    /// The invitation's name.
+    pub fn id(&self) -> InvitationId {
+        InvitationId(first(&self.key().public().0))
+    }
+
+    /// The text to paste. There is no `Display`, so that it does not end up in a log.
+    pub fn reveal(&self) -> String {
+        let mut w = Writer::new();
+        w.raw(&self.network.0)
+            .raw(self.secret.as_slice())
+            .u64(self.expires);
+        w.raw(self.addresses.join(",").as_bytes());
+        let fields = Zeroizing::new(w.into_bytes());
+        let bytes = Zeroizing::new([fields.as_slice(), &checksum(&fields)].concat());
+        format!("{PREFIX}{}", encode(&bytes))
+    }
+
+    fn read(text: &str) -> Result<Self, Malformed> {
+        let (bytes, what) = (Zeroizing::new(decode(text)?), "token");
+        let whole = bytes
+            .split_last_chunk()
+            .filter(|(fields, sum)| checksum(fields) == **sum);
+        let mut r = Reader::new(whole.ok_or(Malformed::Truncated { what })?.0);
+        Ok(Self {
+            network: Fingerprint(r.array(what)?),
+            secret: r.array(what)?.into(),
+            expires: r.u64(what)?,
+            addresses: std::str::from_utf8(r.rest())
+                .map_err(|_| Malformed::NotText { what })?
+                .split(',')
+                .map(str::to_owned)
+                .collect(),
+        })
+    }
+}
+
+fn checksum(fields: &[u8]) -> [u8; 4] {
+    Hasher::new(Purpose::Checksum).bytes(fields).finish()
+}
+
+impl FromStr for Token {
+    type Err = TokenError;
+
+    /// Takes a token as it arrives by mail or chat: wrapped over lines, or between quotation marks.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let is_noise = |c: char| c.is_whitespace() || "\"'`\u{feff}".contains(c);
+        let text = Zeroizing::new(text.replace(is_noise, ""));
+        let (_, text) = text.split_once(PREFIX).ok_or(TokenError::NoToken)?;
+        Self::read(text).map_err(|_| TokenError::Altered)
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Token({})", self.id())
+    }
+}
+
+impl fmt::Display for InvitationId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&hex(&self.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn token() -> Token {
+        Token {
+            network: Fingerprint([1; 16]),
+            secret: [2; 32].into(),
+            expires: 1_800_000_000,
+            addresses: vec!["10.0.0.1:6783".to_owned(), "[fd00::1]:6783".to_owned()],
+        }
+    }
+
+    #[test]
+    fn a_token_is_read_however_it_was_pasted() {
+        let text = token().reveal();
+        let (head, tail) = text.split_at(60);
+        for pasted in [
+            text.clone(),
+            format!("weft join {text}\r\n"),
+            format!("'{head}\n  {tail}'"),
+        ] {
+            assert_eq!(pasted.parse(), Ok(token()));
+        }
+        assert_eq!("host1".parse::<Token>(), Err(TokenError::NoToken));
+    }
+
+    proptest! {
+        #[test]
+        fn one_that_is_cut_or_changed_is_called_altered(at: prop::sample::Index, other in "[a-zA-Z0-9_-]") {
+            let mut text = token().reveal();
+            let at = PREFIX.len() + at.index(text.len() - PREFIX.len());
+            prop_assert_eq!(text[..at].parse::<Token>(), Err(TokenError::Altered));
+            prop_assume!(text[at..=at] != other);
+            text.replace_range(at..=at, &other);
+            prop_assert_eq!(text.parse::<Token>(), Err(TokenError::Altered));
+        }
+    }
+}
