@@ -142,6 +142,8 @@ impl Config {
                 }),
                 bridge: args.host.bridge.as_str().to_owned(),
                 copied_state: None,
+                untold: crate::state::Launched::untold(&args.settings),
+                verify: weft_trust::verify,
                 broken: None,
             },
             dns,
@@ -157,6 +159,14 @@ impl Config {
             },
             kubernetes: kubernetes(args)?,
         })
+    }
+
+    /// Refuses the arguments that no run could start with.
+    pub(crate) fn check(args: &LaunchArgs) -> Result<(), ConfigError> {
+        mesh(args, false)?;
+        ipam(args)?;
+        dns(args)?;
+        kubernetes(args).map(drop)
     }
 
     /// The configured address pools in API form, the default one first.

@@ -8,13 +8,16 @@ use clap::Command;
 const HEADINGS: [(&str, &[&str]); 4] = [
     (
         "Get started",
-        &["launch", "setup", "status", "stop", "reset"],
+        &[
+            "launch", "invite", "join", "setup", "status", "stop", "reset",
+        ],
     ),
     ("Containers", &["ps", "attach", "detach", "env"]),
     (
         "Manage",
         &[
-            "host", "network", "dns", "service", "policy", "gateway", "password", "settings",
+            "host", "network", "dns", "service", "policy", "gateway", "admin", "password",
+            "settings",
         ],
     ),
     ("Diagnose", &["check", "trace", "debug"]),

@@ -9,6 +9,7 @@ mod gateways;
 mod policies;
 mod services;
 pub(crate) mod status_page;
+mod trust;
 pub(crate) mod weave;
 
 use std::any::Any;
@@ -86,6 +87,7 @@ fn control() -> Router<Handle> {
         .merge(policies::routes())
         .merge(gateways::routes())
         .merge(services::routes())
+        .merge(trust::routes())
         .fallback(async || Refusal(Failure::missing("no such path or method")))
         .method_not_allowed_fallback(wrong_method)
 }

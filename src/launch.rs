@@ -18,13 +18,14 @@ use tracing::warn;
 use weft_api::Report;
 use weft_api::client::Client;
 use weft_cli::commands::launch::{LogFormat, Password};
+use weft_cli::service::LAST_WORDS;
 use weft_cli::weave_name::is_heir;
 use weft_cli::{GlobalArgs, LaunchArgs, exit};
 use weft_linux::executor::block_on;
 use weft_router::Target;
-use weft_wire::{PeerName, PeerUid};
+use weft_wire::PeerName;
 
-use crate::config::{Config, Run};
+use crate::config::Config;
 use crate::docker_sockets::DockerSockets;
 use crate::handover::standby;
 use crate::log::{self, Log};
@@ -33,14 +34,12 @@ use crate::program::{
 };
 use crate::start::{self, AlreadyRunning};
 use crate::state::{Launched, make_directory};
-use crate::{proxy, revival};
+use crate::{adoption, proxy, revival};
 
 const LOG: &str = "weft.log";
 /// How long the router may take to answer after it was started.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
-/// The prefix of the log line that gives the reason for exiting.
-pub(crate) const LAST_WORDS: &str = "weft: error: ";
 
 /// Runs `weft launch`. The running router reads the arguments again when it is told to.
 ///
@@ -59,7 +58,11 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
             "{PASSWORD} is empty, so anybody could join the pods' network: put a password into the Secret `weft` (`weft password` makes one), or leave the variable out for an open network"
         );
     }
-    check(global, args, password.is_some())?;
+    let mut args = args.clone();
+    let is_certified = adoption::inherit(&mut args);
+    let args = &args;
+    // Now, while the caller can see the error.
+    Config::check(args)?;
     if args.standing_by {
         tell(
             "another router has taken over; this one stands by until it is stopped, or that one ends",
@@ -83,22 +86,29 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
         proxy::check_listeners(args, &global.socket)?;
     }
     let last = Launched::last(&args.host.state_dir).filter(|_| !args.no_resume);
-    if password.is_none() && last.as_ref().is_some_and(|last| last.password) {
+    if password.is_none() && !is_certified && last.as_ref().is_some_and(|last| last.password) {
         bail!(
-            "this host had the network's password when it was launched last, and has none now: its peers would refuse it, and anybody could join it. Give the password as before (WEFT_PASSWORD, --password-file), or begin a network without one by `weft launch --no-resume`"
+            "this host had the network's password when it was launched last, and has none now: its peers would refuse it, and anybody could join it. Give the password as before (WEFT_PASSWORD, --password-file), or if it had a certificate, join again by a new invitation; or begin a network without one by `weft launch --no-resume`"
         );
     }
-    let weak = weakness(password.as_ref()).into_iter();
+    let weak = weakness(password.as_ref())
+        .filter(|_| !is_certified)
+        .into_iter();
     let weak = weak.chain(password.as_ref().and_then(quoted));
     let weak = weak.map(str::to_owned).chain(exposure(args));
     let forgotten = last.and_then(|last| forgotten(&last.missing(&args.settings)));
     let warnings: Vec<String> = weak.chain(forgotten).chain(confinement(args)).collect();
     if args.foreground {
+        // Threads inherit them, so it comes before the first.
+        let confined = weft_linux::capability::keep_only_needed();
         let json = args.log_format == LogFormat::Json;
         let places = log_places(global, args).map(|dir| dir.join(LOG));
         let log = Log::start(&places, json).context("cannot start the thread of the log")?;
         log::begin(args.log_level, args.log_format, log);
         warnings.iter().for_each(|warning| warn!("{warning}"));
+        if let Err(error) = confined {
+            warn!(%error, "the router keeps capabilities that it does not use");
+        }
         let done = start::run(args, &global.socket, password.as_ref(), read_again);
         log::flush();
         return done;
@@ -120,18 +130,6 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
         ));
     }
     say(global, &report.router.name);
-    Ok(())
-}
-
-/// Validates the arguments now, while the caller can see the error.
-fn check(global: &GlobalArgs, args: &LaunchArgs, password: bool) -> anyhow::Result<()> {
-    let run = Run {
-        own: PeerName::from_bytes([0; 6]),
-        uid: PeerUid(0),
-        generation: 0,
-        password,
-    };
-    Config::new(args, &global.socket, run)?;
     Ok(())
 }
 
@@ -271,7 +269,7 @@ fn open_log(dir: &Path) -> anyhow::Result<(PathBuf, File)> {
 fn weakness(password: Option<&Password>) -> Option<&'static str> {
     match password {
         None => Some(
-            "no password: traffic is encrypted, but anybody who reaches the port can join. `weft password` makes one; give it to every peer.",
+            "no password: traffic is encrypted, but anybody who reaches the port can join. On a host that is alone, `weft invite` closes the network; otherwise give all hosts a password from `weft password new`.",
         ),
         Some(password) if strength_bits(password.as_str()) < WEAK_BITS => Some(
             "this password can be guessed by an attacker who gets a router to connect to them. `weft password` makes a better one.",

@@ -17,6 +17,7 @@
 //! It is a library only so that `main` and the tests can use it.
 #![forbid(unsafe_code)]
 
+mod adoption;
 mod clock;
 mod config;
 mod daemon;
@@ -24,6 +25,7 @@ mod docker_sockets;
 mod handover;
 mod http;
 mod inspection;
+pub mod join;
 mod kubernetes;
 pub mod launch;
 mod listeners;

@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use weft::state::command::{self as state, StateArgs};
-use weft::{launch, plugin, proxy, restart, start};
+use weft::{join, launch, plugin, proxy, restart, start};
 use weft_cli::commands::lab::LabArgs;
 use weft_cli::commands::launch::greeting;
 use weft_cli::{
@@ -39,6 +39,7 @@ struct Weft {
 enum Command {
     #[command(alias = "up")]
     Launch(Box<LaunchArgs>),
+    Join(join::JoinArgs),
     Restart(restart::RestartArgs),
     /// Succeed once the router of this container has taken over; the startup probe of a pod
     #[command(hide = true)]
@@ -109,6 +110,11 @@ fn main() -> ExitCode {
             return weft_cli::run(ClientCommand::Debug(command), &global);
         }
         Command::Restart(args) => restart::run(&global, &args, &Weft::command()),
+        Command::Join(args) => {
+            let words = [&["weft".into(), "launch".into()], args.arguments.as_slice()].concat();
+            let launch = read_launch(&words).map_err(anyhow::Error::msg);
+            launch.and_then(|launch| join::run(&global, &args, &launch))
+        }
         Command::Probe => restart::probe(&global),
         Command::Plugin(args) => plugin::run(&global.socket, &args),
         Command::Proxy(args) => proxy::run(&global, &args),
@@ -143,8 +149,11 @@ fn main() -> ExitCode {
 
 /// Parses the arguments of `launch` again, since the configuration file may have changed.
 fn read_again() -> Result<LaunchArgs, String> {
-    let words: Vec<OsString> = std::env::args_os().collect();
-    let asked = values::parse::<Weft>(&words).map_err(|error| error.to_string())?;
+    read_launch(&Vec::from_iter(std::env::args_os()))
+}
+
+fn read_launch(words: &[OsString]) -> Result<LaunchArgs, String> {
+    let asked = values::parse::<Weft>(words).map_err(|error| error.to_string())?;
     let Command::Launch(mut args) = asked.parsed.command else {
         return Err("this process was not started by `weft launch`".to_owned());
     };

@@ -10,19 +10,17 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use clap::Args;
 use weft_api::Client;
 use weft_cli::commands::launch::greeting;
 use weft_cli::weave_name::REVIVED;
-use weft_cli::{GlobalArgs, relaunch};
+use weft_cli::{GlobalArgs, relaunch, service};
 use weft_linux::descriptors::trusted_peer;
 use weft_linux::executor::block_on;
 
-use crate::clock::now;
-use crate::launch::LAST_WORDS;
 use crate::program::{DETACHED, STANDING_BY};
 
 /// Restart the router without losing traffic, to upgrade it or change settings
@@ -123,30 +121,7 @@ fn restart_service(router: &Process, unit: &str) -> anyhow::Result<()> {
         .list("cmdline")?
         .iter()
         .any(|word| word == "--takeover");
-    let (verb, begun) = (if can_reload { "reload" } else { "restart" }, now().unix);
-    let done = Command::new("systemctl")
-        .args([verb, unit])
-        .stdin(Stdio::null())
-        .output();
-    let done = done.context("cannot run systemctl")?;
-    if done.status.success() {
-        return Ok(());
-    }
-    let since = format!("--since=@{}.{:06}", begun.as_secs(), begun.subsec_micros());
-    let journal = Command::new("journalctl")
-        .args(["--output=cat", "--unit", unit, &since])
-        .output();
-    let journal =
-        String::from_utf8_lossy(&journal.map(|journal| journal.stdout).unwrap_or_default())
-            .into_owned();
-    let said = journal.lines().find_map(|line| {
-        line.strip_prefix(LAST_WORDS)
-            .or(line.strip_prefix("error: "))
-    });
-    Err(anyhow!(said.map_or_else(
-        || String::from_utf8_lossy(&done.stderr).trim().to_owned(),
-        str::to_owned
-    )))
+    service::control(if can_reload { "reload" } else { "restart" }, unit)
 }
 
 /// A running router, by its directory in `/proc`.

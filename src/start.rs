@@ -27,6 +27,7 @@ use weft_router::Psk;
 use weft_wire::PeerUid;
 
 use self::found::Found;
+use crate::adoption::Adopted;
 use crate::clock::now;
 use crate::config::{Config, Run};
 use crate::daemon::streams::Streams;
@@ -131,7 +132,12 @@ pub fn run(
             warn!("{error}: starting again");
             start_over
         }
-        Err(error) => return Err(error),
+        Err(error) => {
+            let adopted = error.downcast::<Adopted>()?;
+            adopted.save(args, password.is_some())?;
+            info!(settings = ?adopted.0, "{adopted}: starting again");
+            start_over
+        }
     };
     log::flush();
     // The new process has the priority of this thread.
@@ -270,7 +276,7 @@ impl Launch<'_> {
                 random::number()?,
                 found.state.generation,
             ),
-            password: self.psk.is_some(),
+            password: self.psk.is_some() || found.state.trust.is_some(),
         };
         let mut config = Config::new(args, self.socket, run)?;
         config.peer.copied_state = found

@@ -39,7 +39,7 @@ use weft_ipam::Saved;
 use weft_peer::state::Sections;
 pub(crate) use weft_peer::state::{
     AttachmentState, BindingState, ExposedState, History, Links, NameState, NetworkState,
-    PasswordState, SharedState, UserState, unhex_key,
+    PasswordState, SharedState, TrustState, UserState, unhex_key,
 };
 use weft_router::Identity;
 use weft_wire::Malformed;
@@ -88,6 +88,19 @@ pub(crate) struct State {
     /// can read the file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub passwords: BTreeMap<String, PasswordState>,
+    /// This host's place in a network with certificates. Left out otherwise, like the next three; so a release that
+    /// would admit any host with the password does not start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trust: Option<TrustState>,
+    /// What a network key has said of hosts.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub decrees: BTreeMap<String, SharedState>,
+    /// The members that admin hosts have shut out, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub revocations: BTreeMap<String, SharedState>,
+    /// The invitations of the network, by id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub invitations: BTreeMap<String, SharedState>,
     /// The policies of the network, by `NAMESPACE/NAME`. Left out without any, like the next.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub policies: BTreeMap<String, SharedState>,
@@ -171,6 +184,11 @@ impl State {
         }
     }
 
+    /// The state in a directory as it is now, whether or not a router has it open.
+    pub(crate) fn peek(dir: &std::path::Path) -> Option<Self> {
+        store::parse(dir, &store::look(dir).ok()??).ok()
+    }
+
     /// The static key pair; `None` if the stored key is invalid.
     pub(crate) fn identity(&self) -> Option<Identity> {
         unhex_key(&self.secret).map(Identity::from_secret)
@@ -193,12 +211,18 @@ impl State {
             bindings: state.bindings,
             networks: state.networks,
             passwords: state.passwords,
+            trust: state.trust,
             objects: [
                 (Kind::Policy, state.policies),
                 (Kind::Gateway, state.gateways),
                 (Kind::Service, state.services),
+                (Kind::Decree, state.decrees),
+                (Kind::Revocation, state.revocations),
+                (Kind::Invitation, state.invitations),
             ]
-            .into(),
+            .into_iter()
+            .filter(|(_, saved)| !saved.is_empty())
+            .collect(),
             operator_labels: state.operator_labels,
             engine_labels: state.engine_labels,
             attachments: state.attachments,
@@ -210,7 +234,7 @@ impl State {
 
     /// Replaces those sections.
     fn set_sections(&mut self, sections: Sections) {
-        let objects;
+        let mut objects;
         Sections {
             generation: self.generation,
             stopped_cleanly: self.stopped_cleanly,
@@ -219,6 +243,7 @@ impl State {
             bindings: self.bindings,
             networks: self.networks,
             passwords: self.passwords,
+            trust: self.trust,
             objects,
             operator_labels: self.operator_labels,
             engine_labels: self.engine_labels,
@@ -227,11 +252,15 @@ impl State {
             kubernetes_nodes: self.kubernetes_nodes,
             declared_services: self.declared_services,
         } = sections;
-        for (kind, saved) in objects {
+        for kind in Kind::ALL {
+            let saved = objects.remove(&kind).unwrap_or_default();
             match kind {
                 Kind::Policy => self.policies = saved,
                 Kind::Gateway => self.gateways = saved,
                 Kind::Service => self.services = saved,
+                Kind::Decree => self.decrees = saved,
+                Kind::Revocation => self.revocations = saved,
+                Kind::Invitation => self.invitations = saved,
             }
         }
     }

@@ -11,6 +11,7 @@ mod gateway;
 mod policy;
 mod restart;
 mod service;
+mod trust;
 
 use std::io::{Error as IoError, ErrorKind};
 use std::net::IpAddr;

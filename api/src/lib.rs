@@ -2,7 +2,7 @@
 //!
 //! [`types`] has the requests and responses, [`report`] the large response behind `weft status` and `weft report`,
 //! [`survey`] the status of all hosts, [`directory`] their containers, [`inspection`] what a host sees of one,
-//! [`policy`] network policies, [`gateway`] gateways, [`service`] services,
+//! [`policy`] network policies, [`gateway`] gateways, [`service`] services, [`trust`] certificates and invitations,
 //! [`bypass`] the ways round policies, [`project`] the names of Compose projects, [`restart`] the state restored to
 //! restarted containers, [`cni`] what the CNI plugin reports, and [`routes`] the paths. The server is in the root package.
 //! The client is `client`, behind the feature of that name, so that crates that only need the types open no sockets.
@@ -25,6 +25,7 @@ pub mod restart;
 pub mod routes;
 pub mod service;
 pub mod survey;
+pub mod trust;
 pub mod types;
 pub mod values;
 

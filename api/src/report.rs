@@ -14,7 +14,7 @@ use crate::{Cidr, ContainerId, types};
 pub use ipam::{Conflict, Elector, Holder, Ipam, Owner, Pending, Reclaim};
 
 /// The warning of a router that has no password.
-pub const OPEN_WARNING: &str = "no password: anybody who reaches this port can join. `weft password` makes one; launch all peers with it in WEFT_PASSWORD or --password-file";
+pub const OPEN_WARNING: &str = "no password: anybody who reaches this port can join. `weft invite` closes the network of a host that is alone; launch several with one from `weft password new`, in WEFT_PASSWORD or --password-file";
 
 /// The full status report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +104,9 @@ pub struct Router {
     pub nickname: String,
     /// Who may join.
     pub encryption: Encryption,
+    /// Whether hosts are admitted by certificates, and no password admits any.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub certificates: bool,
     /// Whether we connect to peers we learn of by gossip.
     pub discovery: bool,
     /// The cluster's name; peers of another one are refused.
@@ -183,7 +186,7 @@ weft_wire::labelled! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
     pub enum Encryption {
-        /// Peers that know the password.
+        /// Peers that know the password, or have a certificate.
         Enabled = "enabled (password)",
         /// Anyone: traffic is encrypted, but peers are not authenticated.
         Open = "OPEN to anybody (no password)",

@@ -14,7 +14,7 @@ use crate::ContainerId;
 #[cfg(doc)]
 use crate::{
     Report, directory::*, gateway::*, inspection::*, policy::*, restart::*, service::*, survey::*,
-    types::*,
+    trust::*, types::*,
 };
 
 /// The router's default socket; root only.
@@ -45,6 +45,22 @@ pub const PASSWORDS: &str = "/passwords";
 pub const PASSWORD: &str = "/passwords/{id}";
 /// `POST` with [`Revoke`]: [`Revoked`].
 pub const REVOKE: &str = "/revoke";
+/// `GET`: [`Trust`].
+/// `POST` with [`Convert`]: 204, when the conversion has begun.
+pub const TRUST: &str = "/trust";
+/// `GET`: [`NetworkKey`](crate::trust::NetworkKey).
+/// `PUT` with [`NetworkKey`](crate::trust::NetworkKey): 204.
+/// `DELETE` with [`Lock`]: 204.
+/// `POST` with [`Recover`]: [`Recover`].
+pub const NETWORK_KEY: &str = "/trust/key";
+/// `PUT`, by name or nickname: 204.
+pub const ADMIN: &str = "/admins/{host}";
+/// `POST` with [`Invite`]: [`Invited`].
+pub const INVITATIONS: &str = "/invitations";
+/// `DELETE`: 204.
+pub const INVITATION: &str = "/invitations/{id}";
+/// `POST` with [`RevokeHosts`]: [`Kept`].
+pub const REVOCATIONS: &str = "/revocations";
 /// `GET`: [`Policies`].
 /// `PUT` with [`ApplyPolicies`]: [`AppliedPolicies`].
 pub const POLICIES: &str = "/policies";
@@ -147,6 +163,8 @@ macro_rules! filled {
 filled! {
     setting(name: &str) = SETTING;
     password(id: &str) = PASSWORD;
+    admin(host: &str) = ADMIN;
+    invitation(id: &str) = INVITATION;
     policy(name: &str) = POLICY;
     gateway(name: &str) = GATEWAY;
     service(name: &str) = SERVICE;

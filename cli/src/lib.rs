@@ -20,6 +20,7 @@ mod labels;
 mod lookup;
 mod output;
 pub mod relaunch;
+pub mod service;
 mod settings;
 pub mod status;
 mod suggestions;

@@ -43,6 +43,7 @@ pub(crate) fn fresh() -> Report {
         name: peer(1),
         nickname: "host1".to_owned(),
         encryption: Encryption::Open,
+        certificates: false,
         discovery: true,
         cluster: "weft".to_owned(),
         port: 6783,

@@ -14,14 +14,17 @@
 //! message to each neighbour in it; only we write our own run.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weft_trust::Member;
 use weft_wire::PeerName;
 
 use crate::catch_up::CatchUp;
 use crate::counters::Counters;
-use crate::key::{Entry, PEER, Topic};
+use crate::key::{CERTIFICATE, Entry, PEER, Topic};
 use crate::message::{self, Delta};
+use crate::partial::Partial;
 use crate::run::{Known, Run};
 use crate::store::Store;
 use crate::view::{UNREACHABLE_TIMEOUT, View};
@@ -81,6 +84,8 @@ pub struct Gossip {
     pub(crate) changed_at: Instant,
     /// The cached checksum of all advertised runs; valid until something changes.
     pub(crate) sum: Option<u128>,
+    /// In a network with certificates.
+    pub(crate) member: Option<Arc<Member>>,
     pub(crate) warned: bool,
 }
 
@@ -99,6 +104,8 @@ pub(crate) struct Neighbour {
     pub(crate) warned: bool,
     /// None once we have what it had when it connected.
     pub(crate) catch_up: Option<CatchUp>,
+    /// The run of which it is sending pieces.
+    pub(crate) partial: Option<Partial>,
 }
 
 impl Neighbour {
@@ -163,6 +170,7 @@ impl Gossip {
             ticks: 0,
             changed_at: now,
             sum: None,
+            member: None,
             warned: false,
         })
     }
@@ -180,15 +188,21 @@ impl Gossip {
     pub fn publish(&mut self, entry: &Entry, now: Instant) -> Result<(), PublishError> {
         let (key, value) = entry.encode()?;
         let own = self.store.own(self.us);
-        match own.get(&key).flatten() {
-            Some(before) if before == value => return Ok(()),
-            None if own.len() >= MAX_ENTRIES => return Err(PublishError::TooMany),
-            Some(_) | None => {}
+        if own.get(&key).flatten().is_none() && own.len() >= MAX_ENTRIES {
+            return Err(PublishError::TooMany);
         }
-        let since = own.known().version;
-        own.set(&key, &value);
-        self.note_change(self.us, since, self.us.name, now);
+        self.write(&key, &value, now);
         Ok(())
+    }
+
+    /// Writes a key of our own, unless it has that value.
+    pub(crate) fn write(&mut self, key: &str, value: &str, now: Instant) {
+        let own = self.store.own(self.us);
+        if own.get(key).flatten() != Some(value) {
+            let since = own.known().version;
+            own.set(key, value);
+            self.note_change(self.us, since, self.us.name, now);
+        }
     }
 
     /// Has others switch from our last run to this one only when they have all that is published by now. Call it before
@@ -222,10 +236,12 @@ impl Gossip {
         // The one that makes us known goes first: it alone must fit into the message.
         let mut keys: Vec<_> = own.entries().map(|(key, _)| key.clone()).collect();
         keys.sort_by_key(|key| **key != *PEER);
+        keys.retain(|key| **key != *CERTIFICATE);
         for key in keys {
             own.delete(&key, now);
         }
         self.note_change(self.us, since, self.us.name, now);
+        self.seal(now);
         self.pass_on();
     }
 
@@ -343,6 +359,7 @@ impl Gossip {
         for neighbour in self.neighbours.values_mut() {
             neighbour.asked.clear();
             neighbour.answers = 0;
+            neighbour.partial.take_if(Partial::is_stalled);
         }
         let turn = self.ticks % ROUND;
         let all = self.neighbours.keys().enumerate();
@@ -361,6 +378,7 @@ impl Gossip {
 
     /// Forwards new changes, and works out what to report.
     fn look(&mut self, now: Instant) {
+        self.seal(now);
         self.look_at = None;
         let changed: BTreeSet<PeerName> = self.fresh.keys().map(|run| run.name).collect();
         let told = self.view.look(&self.store, &changed, now);
@@ -383,7 +401,7 @@ impl Gossip {
         self.sum = None;
     }
 
-    fn forget(&mut self, run: Run) {
+    pub(crate) fn forget(&mut self, run: Run) {
         self.store.forget(run);
         for neighbour in self.neighbours.values_mut() {
             neighbour.has.remove(&run);

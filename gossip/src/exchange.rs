@@ -26,6 +26,7 @@ use weft_wire::PeerName;
 use crate::Gossip;
 use crate::message::{self, Block, Delta, KNOWN_LEN, MAX_BODY, MAX_PULLED, Message};
 use crate::run::{BUCKETS, Known, Run};
+use crate::seal::Rejected;
 use crate::store::{Applied, MAX_HELD, MAX_KEYS, MAX_RUNS};
 
 /// A difference is examined at once if nothing has changed for this long.
@@ -66,6 +67,9 @@ impl Gossip {
             // Throttle early: even preparing a reply costs work.
             self.counters.throttled += 1;
             return;
+        }
+        if matches!(message, Message::Digest(..) | Message::Pull(_)) {
+            self.seal(now);
         }
         match message {
             Message::Summary(sum) => self.on_summary(from, sum, now),
@@ -153,19 +157,29 @@ impl Gossip {
 
     fn on_delta(&mut self, from: PeerName, more: bool, blocks: &[Block<'_>], now: Instant) {
         let (mut wanted, mut is_new) = (Vec::new(), false);
-        for block in blocks {
+        let member = self.member.clone().filter(|member| member.is_enforced);
+        let (had_partial, mut seen) = (self.partial_of(from).is_some(), BTreeSet::new());
+        for (place, block) in blocks.iter().enumerate() {
             // Only we write our keys, and a peer's entries from before its restart are obsolete.
             if !self.is_welcome(block.run) {
                 self.counters.refused += u64::from(block.run == self.us);
                 continue;
             }
-            match self.store.apply(block, now) {
-                Applied::Delta(since) => {
+            let applied = match &member {
+                None => Ok(self.store.apply(block, now)),
+                // Checking is work, of which one message must not cause much.
+                Some(_) if !seen.insert(block.run) => break,
+                Some(member) => self.apply_sealed(member, (from, place == 0), block, now),
+            };
+            match applied {
+                Err(Rejected::Stranger) => continue,
+                Err(Rejected::Altered) => return self.on_altered(from, block.run),
+                Ok(Applied::Delta(since)) => {
                     is_new = true;
                     self.note_change(block.run, since, from, now);
                 }
-                Applied::Nothing | Applied::Behind => {}
-                Applied::Full => {
+                Ok(Applied::Nothing | Applied::Behind) => {}
+                Ok(Applied::Full) => {
                     self.refuse(1);
                     continue;
                 }
@@ -185,11 +199,26 @@ impl Gossip {
             // The other requested runs are not coming: they did not fit.
             neighbour.asked.clear();
         }
-        if more && is_new {
+        if let Some(partial) = self.partial_of(from) {
+            self.ask_from(from, [partial]);
+        } else if is_new && (more || had_partial) {
             self.compare(from);
         } else {
             self.ask(from, wanted);
         }
+    }
+
+    /// The run of which a neighbour is sending pieces, and how far it has come.
+    fn partial_of(&self, from: PeerName) -> Option<(Run, Known)> {
+        let partial = self.neighbours.get(&from)?.partial.as_ref()?;
+        Some((partial.run, partial.known))
+    }
+
+    /// The neighbour lies, or was lied to about a tombstone.
+    fn on_altered(&mut self, from: PeerName, run: Run) {
+        debug!(peer = %from, of = %run.name, "gossip does not match its seal");
+        self.counters.undecodable += 1;
+        self.ask_from(from, [(run, Known::default())]);
     }
 
     fn refuse(&mut self, times: u64) {
@@ -213,12 +242,16 @@ impl Gossip {
 
     /// Requests what is missing of these runs, unless it is on its way.
     fn ask(&mut self, from: PeerName, wanted: Vec<Run>) {
+        let wanted = wanted.into_iter().map(|run| (run, self.store.known(run)));
+        self.ask_from(from, Vec::from_iter(wanted));
+    }
+
+    fn ask_from(&mut self, from: PeerName, wanted: impl IntoIterator<Item = (Run, Known)>) {
         let Some(neighbour) = self.neighbours.get_mut(&from) else {
             return;
         };
         let mut runs = Vec::new();
-        for run in wanted.into_iter().take(MAX_PULLED) {
-            let known = self.store.known(run);
+        for (run, known) in wanted.into_iter().take(MAX_PULLED) {
             // A request is tied to the version we had then; if that has advanced, this is a new request.
             let is_asked = neighbour.asked.get(&run) == Some(&known.version);
             if !is_asked && neighbour.asked.len() < MAX_RUNS {

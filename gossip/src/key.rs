@@ -15,6 +15,13 @@
 //!  container/<id>                   labels=a%3d1,b%3d2 addresses=a,b
 //!  labels                           keys=a,b
 //!  carrier/<gateway>                ready=0|1 carries=0|1 since=.. trouble=.., the last if it cannot carry it
+//!  certificate                      certificate=..
+//!  seal                             a signature, see `seal.rs`
+//!  relay                            keys=<hex>,<hex>
+//!  grant/<peer>                     certificate=..
+//!  decree/<id>                      as a policy, with signature=..
+//!  revocation/<peer>                the same
+//!  invitation/<id>                  the same
 //! ```
 //!
 //! A peer writes only keys of its own, one per entry, so that only changes are sent. Keys of newer
@@ -26,12 +33,13 @@
 use std::net::IpAddr;
 
 use thiserror::Error;
+use weft_trust::Certificate;
 use weft_wire::{MacAddr, Network, NetworkKey, PeerName};
 
 use crate::text::{Fields, escape, is_hex, unescape};
 use crate::value::{
     Binding, CarrierEntry, ContainerEntry, Link, ParseEntryError, PasswordEntry, PeerInfo,
-    Revision, WantedLabels, parse_digest,
+    RelayKeys, Revision, WantedLabels, parse_certificate, parse_digest,
 };
 
 /// The longest key, in bytes.
@@ -73,6 +81,12 @@ pub enum Entry {
     Carrier(String, CarrierEntry),
     /// The labels that all peers are to publish for their containers, though no object selects by them.
     WantedLabels(WantedLabels),
+    /// Its certificate.
+    Certificate(Box<Certificate>),
+    /// The keys of the frames that others relay to and from it.
+    RelayKeys(RelayKeys),
+    /// The certificate that it has made for a host, while it converts a network with a password.
+    Grant(Box<Certificate>),
 }
 
 weft_wire::labelled! {
@@ -85,6 +99,12 @@ weft_wire::labelled! {
         Gateway = "gateway",
         /// A name and an address that stand for several containers.
         Service = "service",
+        /// What a network key says of the network or of a host.
+        Decree = "decree",
+        /// A member that an admin host has shut out.
+        Revocation = "revocation",
+        /// The right to join.
+        Invitation = "invitation",
     }
 }
 
@@ -120,6 +140,12 @@ pub enum Topic {
     Carrier(String),
     /// The labels that it asks for.
     WantedLabels,
+    /// Its certificate.
+    Certificate,
+    /// Its keys for relayed frames.
+    RelayKeys,
+    /// The certificate that it has made for this host.
+    Grant(PeerName),
 }
 
 /// An entry others could not read, so that it is not published.
@@ -163,6 +189,9 @@ impl Entry {
             Self::Container(id, _) => Topic::Container(id.clone()),
             Self::Carrier(gateway, _) => Topic::Carrier(gateway.clone()),
             Self::WantedLabels(_) => Topic::WantedLabels,
+            Self::Certificate(_) => Topic::Certificate,
+            Self::RelayKeys(_) => Topic::RelayKeys,
+            Self::Grant(certificate) => Topic::Grant(certificate.subject.name),
         }
     }
 
@@ -219,6 +248,12 @@ impl Entry {
             Topic::Container(id) => Self::Container(id, ContainerEntry::parse(&fields)?),
             Topic::Carrier(gateway) => Self::Carrier(gateway, CarrierEntry::parse(&fields)?),
             Topic::WantedLabels => Self::WantedLabels(WantedLabels::parse(&fields)?),
+            Topic::Certificate => Self::Certificate(parse_certificate(&fields)?),
+            Topic::RelayKeys => Self::RelayKeys(RelayKeys::parse(&fields)?),
+            Topic::Grant(host) => Some(parse_certificate(&fields)?)
+                .filter(|certificate| certificate.subject.name == host)
+                .map(Self::Grant)
+                .ok_or(ParseEntryError::Key)?,
         };
         Ok(Some(entry))
     }
@@ -236,6 +271,8 @@ impl Entry {
             Self::Container(_, container) => container.to_string(),
             Self::Carrier(_, carrier) => carrier.to_string(),
             Self::WantedLabels(wanted) => wanted.to_string(),
+            Self::Certificate(it) | Self::Grant(it) => format!("certificate={it}"),
+            Self::RelayKeys(keys) => keys.to_string(),
         }
     }
 }
@@ -261,7 +298,16 @@ impl Topic {
             Self::Container(id) => format!("container/{}", escape(id)),
             Self::Carrier(gateway) => format!("carrier/{}", escape(gateway)),
             Self::WantedLabels => "labels".to_owned(),
+            Self::Certificate => CERTIFICATE.to_owned(),
+            Self::RelayKeys => "relay".to_owned(),
+            Self::Grant(host) => format!("grant/{host}"),
         }
+    }
+
+    /// Whether a key is that of an object.
+    pub(crate) fn is_shared(key: &str) -> bool {
+        let kind = key.split('/').next();
+        Kind::ALL.iter().any(|known| Some(known.label()) == kind)
     }
 
     fn parse(key: &str) -> Result<Option<Self>, ParseEntryError> {
@@ -276,6 +322,9 @@ impl Topic {
             "password" => Self::parse_password(rest),
             "container" => unescape(rest).map(Self::Container),
             "labels" => Some(Self::WantedLabels),
+            CERTIFICATE => Some(Self::Certificate),
+            "relay" => Some(Self::RelayKeys),
+            "grant" => rest.parse().ok().map(Self::Grant),
             "carrier" => unescape(rest).map(Self::Carrier),
             other => match Kind::ALL.into_iter().find(|kind| kind.label() == other) {
                 Some(kind) => unescape(rest).map(|id| Self::Shared(kind, id)),
@@ -323,6 +372,9 @@ impl Topic {
 
 /// The key of the entry that makes a peer known.
 pub(crate) const PEER: &str = "peer";
+/// The keys of a peer's certificate, and of its signature of all other entries.
+pub(crate) const CERTIFICATE: &str = "certificate";
+pub(crate) const SEAL: &str = "seal";
 /// What keys of links begin with.
 pub(crate) const LINKS: &str = "link/";
 

@@ -4,6 +4,7 @@
 //! out; nothing here opens a socket, reads a clock or waits. `store.rs` keeps what every run of every
 //! peer wrote, `view.rs` turns it into the changes of a closed set of entries (`key.rs`), `engine.rs`
 //! decides when to send, `exchange.rs` finds what a neighbour lacks, `message.rs` has the wire format.
+//! In a network with certificates, `seal.rs` signs our entries and checks those of others.
 //!
 //! ```text
 //!   node ── publish/withdraw ──► store ──► view ──► Change ──► node
@@ -28,7 +29,9 @@ mod handover;
 mod key;
 mod links;
 mod message;
+mod partial;
 mod run;
+mod seal;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -46,7 +49,7 @@ pub use key::{EncodeEntryError, Entry, Kind, MAX_KEY, MAX_VALUE, Topic};
 pub use links::Links;
 pub use value::{
     Binding, CarrierEntry, ContainerEntry, DefaultRange, Link, ParseEntryError, PasswordEntry,
-    PeerInfo, Revision, SecretKey, WantedLabels,
+    PeerInfo, RelayKeys, Revision, SecretKey, WantedLabels,
 };
 pub use view::UNREACHABLE_TIMEOUT;
 

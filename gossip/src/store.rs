@@ -129,6 +129,27 @@ impl Store {
         applied
     }
 
+    /// The keys that would have a value after [`Self::apply`].
+    pub(crate) fn preview<'a>(&'a self, block: &Block<'a>) -> BTreeMap<&'a str, Set<'a>> {
+        let state = self
+            .runs
+            .get(&block.run)
+            .filter(|state| !state.is_replaced_by(block));
+        let ours = state.map_or(0, |state| state.known.version);
+        let mut live: BTreeMap<_, _> = state
+            .into_iter()
+            .flat_map(State::live)
+            .map(|set| (set.key, set))
+            .collect();
+        for set in block.sets.iter().filter(|set| set.version > ours) {
+            match set.value {
+                Some(_) => live.insert(set.key, *set),
+                None => live.remove(set.key),
+            };
+        }
+        live
+    }
+
     /// How many keys were rejected for lack of room since the last call.
     pub(crate) fn take_left_out(&mut self) -> u64 {
         std::mem::take(&mut self.left_out)
@@ -144,7 +165,7 @@ impl Store {
     }
 }
 
-fn cost(key: &str, value: Option<&str>) -> usize {
+pub(crate) fn cost(key: &str, value: Option<&str>) -> usize {
     KEY_COST + key.len() + value.map_or(0, str::len)
 }
 
@@ -157,6 +178,21 @@ impl State {
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>)> {
         let held = self.keys.iter();
         held.filter_map(|(key, item)| Some((key, item.value.as_ref()?)))
+    }
+
+    /// The same with their versions.
+    pub(crate) fn live(&self) -> impl Iterator<Item = Set<'_>> {
+        let all = self.keys.iter().map(|(key, item)| Set {
+            key,
+            value: item.value.as_deref(),
+            version: item.version,
+        });
+        all.filter(|set| set.value.is_some())
+    }
+
+    /// When a key was written.
+    pub(crate) fn version_of(&self, key: &str) -> Option<u64> {
+        Some(self.keys.get(key)?.version)
     }
 
     /// The state of a key: nothing, a tombstone, or a value.
@@ -213,10 +249,14 @@ impl State {
         }
     }
 
+    /// The sender has collected deletions that we missed: our copy may hold deleted keys, so it is sent anew.
+    fn is_replaced_by(&self, block: &Block<'_>) -> bool {
+        block.since == 0 && (1..block.collected).contains(&self.known.version)
+    }
+
     fn apply(&mut self, block: &Block<'_>, left_out: &mut u64, now: Instant) -> Applied {
         let before = self.known.version;
-        // The sender has collected deletions that we missed: our copy may hold deleted keys, so it is sent anew.
-        if block.since == 0 && before > 0 && before < block.collected {
+        if self.is_replaced_by(block) {
             *self = Self::default();
             self.known.collected = block.collected;
         } else if block.since > before {

@@ -4,6 +4,7 @@ mod forwarders;
 mod hostile;
 mod newcomers;
 mod runs;
+mod seals;
 mod switch;
 
 use std::time::Duration;

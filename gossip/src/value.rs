@@ -2,6 +2,7 @@
 //!
 //! Fields that are not known are skipped, so that a newer version may add some.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -9,6 +10,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use thiserror::Error;
+use weft_trust::{AdminSignature, Certificate, PublicKey, Subject};
+use weft_wire::hex::{hex, unhex};
 use weft_wire::{Nickname, PeerUid};
 
 use crate::text::{Fields, escape, is_hex, unescape};
@@ -34,6 +37,8 @@ pub struct PeerInfo {
     pub node: Option<String>,
     /// Its default range of each family; none if it has no range or does not publish it.
     pub ranges: Vec<DefaultRange>,
+    /// What a certificate for it would name, while it has none. Release 0.2.0 does not say.
+    pub subject: Option<Box<Subject>>,
 }
 
 /// The range from which a peer's containers get addresses by default.
@@ -88,6 +93,8 @@ pub struct Revision {
     /// The times of the revisions that it follows, the latest first, and 0 for the time before the object existed. At most
     /// [`Revision::MAX_AFTER`]; none if they are not known.
     pub after: Vec<u64>,
+    /// An admin's signature, in a network with certificates.
+    pub signature: Option<Arc<AdminSignature>>,
 }
 
 impl Revision {
@@ -95,9 +102,14 @@ impl Revision {
     pub const MAX_AFTER: usize = 8;
 
     /// What revisions of one object are ordered by. Release 0.2.0 and the state file drop [`Revision::after`], so it has no
-    /// part in that.
-    pub fn version(&self) -> (u64, Option<&str>) {
-        (self.since, self.manifest.as_deref())
+    /// part in that. Of one time, a network key's comes last: so the key signs a revision anew without a new time, by
+    /// which it could overrule a change that it has not heard of.
+    pub fn version(&self) -> (u64, Option<Reverse<PublicKey>>, Option<&str>) {
+        let key = self
+            .signature
+            .as_ref()
+            .and_then(|it| it.signer.network_key());
+        (self.since, key.map(Reverse), self.manifest.as_deref())
     }
 
     /// Whether it is certain that this revision was made without knowing the one of that time.
@@ -105,6 +117,10 @@ impl Revision {
         !self.after.contains(&since) && self.after.last().is_some_and(|first| *first < since)
     }
 }
+
+/// A peer's public X25519 keys for frames that others relay: the one that it sends with, and the next one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RelayKeys(pub [[u8; 32]; 2]);
 
 /// The keys of labels that a peer asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -188,6 +204,9 @@ impl fmt::Display for PeerInfo {
             f.write_str(" ranges=")?;
             write_list(f, &self.ranges)?;
         }
+        if let Some(subject) = &self.subject {
+            write!(f, " subject={subject}")?;
+        }
         match &self.node {
             Some(node) => write!(f, " node={}", escape(node)),
             None => Ok(()),
@@ -230,6 +249,7 @@ impl PeerInfo {
             started: parsed(fields, "started")?,
             node,
             ranges,
+            subject: optional(fields, "subject", parsed)?.map(Box::new),
         })
     }
 }
@@ -328,6 +348,9 @@ impl fmt::Display for Revision {
         if let Some(manifest) = &self.manifest {
             write!(f, " manifest={}", escape(manifest))?;
         }
+        if let Some(signature) = &self.signature {
+            write!(f, " signature={signature}")?;
+        }
         if !self.after.is_empty() {
             f.write_str(" after=")?;
         }
@@ -341,6 +364,7 @@ impl Revision {
             manifest: optional(fields, "manifest", text)?.map(Arc::from),
             since: parsed(fields, "since")?,
             after: parse_list(fields, "after", Self::MAX_AFTER).unwrap_or_default(),
+            signature: optional(fields, "signature", parsed)?.map(Arc::new),
         })
     }
 }
@@ -409,6 +433,26 @@ impl CarrierEntry {
             trouble: optional(fields, "trouble", text)?,
         })
     }
+}
+
+impl fmt::Display for RelayKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("keys=")?;
+        write_list(f, &self.0.map(|key| hex(&key)))
+    }
+}
+
+impl RelayKeys {
+    pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
+        let key = |text| unhex(text)?.try_into().ok();
+        let both = required(fields, "keys")?.split_once(',');
+        both.and_then(|(first, next)| Some(Self([key(first)?, key(next)?])))
+            .ok_or(ParseEntryError::Field("keys"))
+    }
+}
+
+pub(crate) fn parse_certificate(fields: &Fields<'_>) -> Result<Box<Certificate>, ParseEntryError> {
+    parsed(fields, "certificate").map(Box::new)
 }
 
 pub(crate) fn parse_digest(fields: &Fields<'_>) -> Result<String, ParseEntryError> {

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use tracing::debug;
 use weft_wire::PeerName;
 
-use crate::key::{Entry, LINKS, PEER, Topic};
+use crate::key::{Entry, LINKS, PEER, SEAL, Topic};
 use crate::run::{Known, Run};
 use crate::store::{State, Store, TOMBSTONE_LIFETIME};
 use crate::{Change, MAX_ENTRIES};
@@ -123,6 +123,39 @@ impl View {
     pub(crate) fn newest(&self, peer: PeerName) -> Option<Run> {
         let (run, _) = self.peers.get(&peer)?.newest?;
         Some(run)
+    }
+
+    /// Forgets a peer at once if this is its run; returns the changes that say so.
+    pub(crate) fn expel(&mut self, run: Run) -> Vec<Change> {
+        let mut changes = Vec::new();
+        if let Some(peer) = self
+            .peers
+            .get_mut(&run.name)
+            .filter(|peer| peer.latest == run)
+        {
+            peer.bury(&mut changes);
+            self.peers.remove(&run.name);
+            self.stale = true;
+        }
+        changes
+    }
+
+    /// The objects that have been reported, as changes.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = Change> {
+        let shown = self.peers.values().filter_map(|peer| peer.shown.as_ref());
+        shown.flat_map(|shown| {
+            let entries = shown
+                .entries
+                .iter()
+                .filter(|(key, _)| Topic::is_shared(key));
+            let peer = shown.run.name;
+            entries.filter_map(move |(key, value)| {
+                Some(Change::Published {
+                    peer,
+                    entry: read(key, value)?,
+                })
+            })
+        })
     }
 
     /// The latest run of each peer within reach.
@@ -437,6 +470,7 @@ impl ReportedPeer {
 
     fn put(&mut self, peer: PeerName, key: &Arc<str>, value: &Arc<str>, told: &mut ViewChanges) {
         let before = match self.entries.get(key) {
+            _ if **key == *SEAL => return,
             Some(before) if before == value => return,
             Some(before) => read(key, before),
             None => None,

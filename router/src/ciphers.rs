@@ -82,13 +82,18 @@ pub(crate) fn emit(suites: &[Suite]) -> Vec<u8> {
     suites
         .iter()
         .map(|suite| suite.code())
-        .chain([JOINS])
+        .chain([JOINS, INTRODUCTIONS])
         .collect()
 }
 
 /// Whether such a list says that its sender reassembles fragmented packets.
 pub(crate) fn joins(codes: &[u8]) -> bool {
     codes.contains(&JOINS)
+}
+
+/// Whether such a list says that its sender reads introductions, and knows of certificates.
+pub(crate) fn reads_introductions(codes: &[u8]) -> bool {
+    codes.contains(&INTRODUCTIONS)
 }
 
 /// Those of such a list that this release knows.
@@ -102,6 +107,7 @@ pub(crate) fn parse(codes: &[u8]) -> Vec<Suite> {
 
 /// In the list of ciphers, where releases skip what they do not know. 0xff is reserved.
 const JOINS: u8 = 0xfe;
+const INTRODUCTIONS: u8 = 0xfd;
 const BY_GAIN: [Suite; 4] = [
     Suite::Aegis256X2,
     Suite::Aegis256,

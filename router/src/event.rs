@@ -1,7 +1,9 @@
 //! The events that the [`crate::Router`] emits for the caller.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use weft_trust::InvitationId;
 use weft_wire::PeerName;
 use weft_wire::control::{Hello, RefusalReason, SessionKey};
 use weft_wire::message::{Heartbeat, Probe};
@@ -151,7 +153,7 @@ pub enum Event {
     },
     /// A message from a state machine on another peer, sent with [`crate::Router::send`].
     Message {
-        /// Who sent it; a peer in between could have lied about that.
+        /// Who sent it; without certificates, a peer in between could have lied about that.
         from: PeerName,
         /// The message.
         body: Vec<u8>,
@@ -169,6 +171,12 @@ pub enum Event {
     RoutesChanged,
     /// The targets of [`crate::Router::targets`] have changed: keep them.
     TargetsChanged,
+    /// [`crate::Router::tunnels`] has changed: publish its keys, and forward by it.
+    TunnelsChanged,
+    /// A new host wants to redeem an invitation. Answered by [`crate::Router::answer_applicant`].
+    Application(Application),
+    /// The network has these settings, and this host was not told any. The router has stopped: start it anew with them.
+    Adopt(BTreeMap<String, String>),
     /// Something about the fast datapath to a peer.
     FastDatapath {
         /// The peer.
@@ -187,6 +195,19 @@ pub enum Event {
         /// Whether it was the other side that refused.
         by_peer: bool,
     },
+}
+
+/// What an applicant has sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Application {
+    /// Its connection.
+    pub conn: ConnId,
+    /// The invitation that it names.
+    pub invitation: InvitationId,
+    /// Its static key, as the handshake has proved it.
+    pub static_key: [u8; 32],
+    /// Its message.
+    pub body: Vec<u8>,
 }
 
 /// A fast datapath action for the caller, concerning one peer.

@@ -51,7 +51,7 @@ impl Identity {
 }
 
 /// The name that follows from a public key.
-pub(crate) fn name_of_key(public: &[u8; 32]) -> PeerName {
+pub fn name_of_key(public: &[u8; 32]) -> PeerName {
     let hash = digest(&SHA256, public);
     let first = hash.as_ref().first_chunk().copied();
     PeerName::from_hash(first.unwrap_or_default())

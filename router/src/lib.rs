@@ -21,12 +21,14 @@
 //! | `probes` | whether a peer answers over UDP, and how long datagrams to it may be |
 //! | `routing` | who is connected with whom, and the routes that follow |
 //! | `fast_datapath` | which peers the kernel can carry frames to |
+//! | `applicant` | the connection of a new host that redeems an invitation |
 //! | `router` | puts all of these together |
 //!
 //! Randomness comes from one seed given at the start, handshakes included, so that a run can be
 //! repeated byte for byte.
 #![forbid(unsafe_code)]
 
+mod applicant;
 pub mod ciphers;
 #[cfg(test)]
 mod clock;
@@ -46,13 +48,14 @@ mod router;
 pub mod routing;
 mod status;
 
+pub use applicant::Applicant;
 pub use config::Config;
 pub use control::ConnId;
 pub use dialling::discovery::MAX_PEERS as MAX_DISCOVERED;
 pub use dialling::schedule::TargetState;
 pub use dialling::targets::{ParseTargetError, Target, TargetStatus};
-pub use event::{Event, FastDatapathEvent};
+pub use event::{Application, Event, FastDatapathEvent};
 pub use fast_datapath::{Datapath, DatapathStatus};
-pub use identity::{Identity, PasswordId, Psk, PskError};
-pub use router::{HandedRouter, PeerInfo, Router, SendError};
+pub use identity::{Identity, PasswordId, Psk, PskError, name_of_key};
+pub use router::{HandedRouter, NetworkSettings, PeerInfo, Router, SendError};
 pub use status::{ConnectionState, ConnectionStatus, OwnLink};

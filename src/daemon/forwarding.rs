@@ -338,6 +338,7 @@ impl Forwarder {
                 BindingView::default()
             },
             peer_routes,
+            tunnels: router.tunnels().clone(),
             flood,
             neighbours,
             sessions,

@@ -28,6 +28,7 @@ pub(crate) use self::handle::{Event, Handle};
 pub(crate) use self::io::{Io, Waiting};
 pub(crate) use self::succession::{Succession, inherited_taps};
 use self::watchdog::Turns;
+use crate::adoption::Adopted;
 use crate::clock::now;
 use crate::config::host_name;
 use crate::handover::Successor;
@@ -43,6 +44,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const BUDGET: usize = 64;
 /// How long the start waits for the kernel, and the end for the disk.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// How long the start of a new host waits for a target to tell the network's settings.
+const SETTINGS_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The peer and its host.
 pub(crate) struct Daemon {
@@ -93,12 +97,17 @@ impl Daemon {
     }
 
     /// Runs until the host has its links, containers are on their bridges, and the resolver listens there.
-    pub(crate) async fn prepare(&mut self) -> Result<(), AnotherMachine> {
+    pub(crate) async fn prepare(&mut self) -> anyhow::Result<()> {
         let begun = Instant::now();
         while !self.peer.is_applied(Part::Links) && begun.elapsed() < PATIENCE {
             self.turn().await?;
         }
+        // Nobody is to be told a range or an MTU that is about to change.
+        while self.peer.awaits_settings() && begun.elapsed() < SETTINGS_PATIENCE {
+            self.turn().await?;
+        }
         self.execute();
+        self.check_settings()?;
         let bridge = |network| {
             self.peer
                 .local_networks()
@@ -121,8 +130,9 @@ impl Daemon {
     /// Runs until somebody stops or replaces the router.
     ///
     /// # Errors
-    /// The state turns out to be a copy. No farewell is sent then: peers would attribute it to the host that owns this name.
-    pub(crate) async fn run(&mut self) -> Result<Ending, AnotherMachine> {
+    /// The router has to start again: it has [`Adopted`] settings, or its state is [`AnotherMachine`]'s. No farewell is
+    /// sent then: peers would attribute it to the host that owns this name.
+    pub(crate) async fn run(&mut self) -> anyhow::Result<Ending> {
         loop {
             match self.ending.take() {
                 Some(ending) => return Ok(ending),
@@ -132,8 +142,9 @@ impl Daemon {
     }
 
     /// Nothing is lost if it is cancelled.
-    async fn turn(&mut self) -> Result<(), AnotherMachine> {
+    async fn turn(&mut self) -> anyhow::Result<()> {
         self.execute();
+        self.check_settings()?;
         let (deadline, _) = self.peer.poll_timeout(now());
         self.turns.end(Instant::now());
         let (mut events, mut traffic, mut reports) = (Vec::new(), Vec::new(), Vec::new());
@@ -171,6 +182,12 @@ impl Daemon {
             self.peer.handle(Input::Timeout, now);
         }
         Ok(())
+    }
+
+    fn check_settings(&self) -> Result<(), Adopted> {
+        self.peer
+            .adopted()
+            .map_or(Ok(()), |settings| Err(Adopted(settings.clone())))
     }
 
     /// Carries out effects until there are none.

@@ -2,7 +2,8 @@
 
 use tracing::{info, warn};
 use weft_api::types::Setting;
-use weft_cli::{LaunchArgs, values};
+use weft_cli::LaunchArgs;
+use weft_cli::commands::launch::parse_launch;
 use weft_peer::{Failure, Input, Now, Setting as Changed};
 
 use super::{Daemon, Handle};
@@ -18,7 +19,8 @@ const RELOADABLE: [(&str, Option<Changed>); 5] = [
 ];
 
 /// Applies the settings that differ from those in force, and logs which of them need a restart.
-pub(crate) async fn reload(daemon: &Handle, args: LaunchArgs) {
+pub(crate) async fn reload(daemon: &Handle, mut args: LaunchArgs) {
+    crate::adoption::inherit(&mut args);
     let reload = move |daemon: &mut Daemon, now| {
         let before = daemon.settings.clone();
         daemon.settings = in_force(
@@ -111,23 +113,6 @@ fn apply(
     }
     info!("{name} is {value:?} now ({from})");
     Ok(())
-}
-
-/// Reads arguments by the rules of `weft launch`, or says in one line what is wrong with them.
-fn parse_launch(arguments: &[&str]) -> Result<LaunchArgs, String> {
-    #[derive(clap::Parser)]
-    enum Weft {
-        Launch(LaunchArgs),
-    }
-    let words = ["weft", "launch"].iter().chain(arguments).map(Into::into);
-    let asked = values::parse_without_file(&words.collect::<Vec<_>>()).map_err(|error| {
-        let text = error.to_string();
-        let why = text.split("\n\n").next().unwrap_or_default();
-        why.trim_start_matches("error: ").replace("\n ", "")
-    })?;
-    let Weft::Launch(mut args) = asked.parsed;
-    args.settings = asked.settings;
-    Ok(args)
 }
 
 /// The new settings, except that changes which are not applied keep their old values.

@@ -15,7 +15,6 @@ use weft_wire::NetworkKey;
 use super::{Daemon, PATIENCE};
 use crate::clock::now;
 use crate::handover::{Sessions, Sockets, Successor};
-use crate::machine_identity::AnotherMachine;
 
 /// How long calls and writes to neighbours may take to finish. Others are cut off: the caller repeats its call, and the
 /// connection is made anew.
@@ -35,7 +34,7 @@ pub(crate) enum Succession {
 
 impl Daemon {
     /// Runs until nothing is under way, as far as that can be waited for.
-    pub(crate) async fn come_to_rest(&mut self) -> Result<(), AnotherMachine> {
+    pub(crate) async fn come_to_rest(&mut self) -> anyhow::Result<()> {
         let begun = Instant::now();
         self.io.gate.set_closed(true);
         loop {

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use tracing::warn;
@@ -14,7 +14,9 @@ use super::AlreadyRunning;
 use crate::config::Config;
 use crate::handover::Sockets;
 use crate::machine_identity::{Machine, Verdict};
-use crate::state::{PoolState, RuntimeCopy, State, StateError, Store, history, neighbours};
+use crate::state::{
+    Launched, PoolState, RuntimeCopy, State, StateError, Store, history, neighbours,
+};
 use crate::{random, survivors};
 
 /// The name of the state's lock among the descriptors of a handover.
@@ -55,6 +57,13 @@ impl Found {
             }
             Verdict::Another => {
                 set_aside = Some(store.set_aside()?);
+                if state.trust.is_some() {
+                    // No later launch may take this for a host that never was in a network, and admit anybody.
+                    Launched::new(&[], true).save(dir)?;
+                    bail!(
+                        "the state is a copy of another host's, with that host's certificate: this one needs an invitation of its own, see `weft invite --reusable`"
+                    );
+                }
                 // The targets are not private to the host we were cloned from.
                 let (targets, stopped_cleanly) = (state.targets, state.stopped_cleanly);
                 state = State {

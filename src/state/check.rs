@@ -31,6 +31,14 @@ pub(super) fn problems(state: &State) -> Vec<String> {
     let mut found: Vec<String> = [
         flaws("secret", [&state.secret], key),
         flaws("passwords", keys, key),
+        flaws(
+            "trust",
+            state
+                .trust
+                .iter()
+                .flat_map(|it| it.psks.iter().chain(&it.network_key)),
+            key,
+        ),
         flaws("targets", &state.targets, is::<Target>),
         flaws("names", state.names.iter().map(|name| &name.name), name),
         flaws(
@@ -219,6 +227,7 @@ mod tests {
         let object = SharedState {
             since: 1,
             manifest: Some(serde_json::json!({ "spec": 7 }).into()),
+            signature: None,
         };
         texts.policies.insert("default/web".to_owned(), object);
         let found = [problems(&twice), problems(&texts)].concat();

@@ -10,7 +10,7 @@ use weft_wire::PeerName;
 
 use super::readable::Pool;
 use super::store::parse;
-use super::{Form, PoolState, State, StateError};
+use super::{Form, PoolState, State, StateError, TrustState};
 
 /// What stands for a secret that is left out.
 const HIDDEN: &str = "(hidden)";
@@ -31,7 +31,7 @@ pub(super) type Nicknames = BTreeMap<PeerName, String>;
 pub(super) enum LeaveOut {
     /// Nothing.
     Nothing,
-    /// The host's key, and those made from passwords.
+    /// The host's key, the network's, and those made from passwords.
     Secrets,
     /// Also the promises of this host, which must not be edited.
     Promises,
@@ -61,6 +61,7 @@ pub(super) fn write(
         let keys = shown.passwords.values_mut();
         let keys = keys.filter_map(|password| password.key.as_mut());
         keys.chain([&mut shown.secret])
+            .chain(shown.trust.iter_mut().flat_map(TrustState::secrets_mut))
             .for_each(|secret| HIDDEN.clone_into(secret));
     }
     let text = serde_json::to_string_pretty(&shown)?;
@@ -126,6 +127,14 @@ pub(super) fn read(text: &str, before: Option<&State>, dir: &Path) -> Result<Sta
 fn fill_in(state: &mut State, before: &State) {
     if state.secret == HIDDEN {
         state.secret.clone_from(&before.secret);
+    }
+    if let Some((trust, known)) = state.trust.as_mut().zip(before.trust.clone()) {
+        if trust.psks.iter().any(|psk| psk == HIDDEN) {
+            trust.psks = known.psks;
+        }
+        if trust.network_key.as_deref() == Some(HIDDEN) {
+            trust.network_key = known.network_key;
+        }
     }
     for (id, password) in &mut state.passwords {
         if password.key.as_deref() == Some(HIDDEN) {

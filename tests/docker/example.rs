@@ -8,6 +8,8 @@ use super::command::{SOON, ensure, eventually};
 use super::networks::network_is_there;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/three-tiers");
+/// Stands for the line that a reader copies.
+const INVITATION: &str = "weft join weft1_…";
 
 /// Compose, in the latest release that speaks to the Docker under test.
 pub(crate) fn compose() -> String {
@@ -31,8 +33,10 @@ fn follow(bed: &Bed, page: &str) {
         .flat_map(|block| block.split("```").next().unwrap().lines())
         .peekable();
     assert!(lines.peek().is_some(), "the page has another form");
+    let mut invitation = String::new();
     while let Some(line) = lines.next() {
         let (at, command) = line.split_once("# ").unwrap();
+        let command = command.replace(INVITATION, &invitation);
         let expected: Vec<&str> =
             iter::from_fn(|| lines.next_if(|next| !next.contains("# "))).collect();
         let hosts: Vec<_> = bed
@@ -41,28 +45,22 @@ fn follow(bed: &Bed, page: &str) {
             .filter(|host| at == "all" || at == host)
             .collect();
         assert!(!hosts.is_empty(), "{line}");
+        if expected == [INVITATION] {
+            invitation = bed.sh(at, &command);
+            continue;
+        }
         for host in &hosts {
-            carry_out(bed, host, command, &expected.join("\n"));
+            carry_out(bed, host, &command, &expected.join("\n"));
         }
     }
 }
 
-/// These hosts have neither systemd nor ssh.
+/// These hosts have no systemd.
 fn carry_out(bed: &Bed, host: &str, command: &str, expected: &str) {
     let run = || bed.on(host, &["sh", "-c", &format!("cd /run/clone; {command}")]);
     if command == "systemctl restart docker" {
         bed.stop_docker(host);
         bed.start_docker(host);
-    } else if let ["scp", "-p", file, to] = command.split(' ').collect::<Vec<_>>()[..] {
-        let (other, folder) = to.split_once(':').unwrap();
-        let text = bed.ok(host, &["cat", file]);
-        bed.sh(
-            other,
-            &format!(
-                "umask 077; echo {} >{folder}/$(basename {file})",
-                text.trim()
-            ),
-        );
     } else if expected.is_empty() {
         run().success();
     } else {
@@ -75,7 +73,7 @@ fn carry_out(bed: &Bed, host: &str, command: &str, expected: &str) {
         });
     }
     // A reader takes a moment to type the next command.
-    if command.starts_with("weft launch") {
+    if command.starts_with("weft launch") || command.starts_with("weft join") {
         network_is_there(bed, host);
     }
 }

@@ -7,6 +7,8 @@
 
 #[path = "manifests.rs"]
 mod manifests;
+#[path = "trust.rs"]
+mod trust;
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -20,7 +22,9 @@ use weft_router::frames::offload::{BigPacket, Coalesced, super_frame_header};
 use weft_router::frames::pieces;
 use weft_router::frames::session::RecvSession;
 use weft_router::{Config, Event, Identity, Router};
-use weft_wire::control::{Control, Hello, Preamble, Refusal, RefusalReason, Routed, Suite};
+use weft_wire::control::{
+    Control, Hello, Introduction, Preamble, Refusal, RefusalReason, Routed, Suite,
+};
 use weft_wire::message::{
     FloodHeader, FragmentHeader, Heartbeat, LOSS_MESSAGE, Message, Probe, UnicastHeader,
 };
@@ -82,6 +86,16 @@ pub const ALL: &[Target] = &[
         run: manifests::run,
         corpus: manifests::corpus,
     },
+    Target {
+        name: "token",
+        run: trust::token,
+        corpus: trust::token_corpus,
+    },
+    Target {
+        name: "certificate",
+        run: trust::certificate,
+        corpus: trust::certificate_corpus,
+    },
 ];
 
 const US: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
@@ -137,6 +151,7 @@ fn packet_corpus() -> Vec<Vec<u8>> {
 pub fn message(data: &[u8]) {
     let again = match Message::parse(data) {
         Ok(Message::Unicast(header, frame)) => [&header.emit()[..], frame].concat(),
+        Ok(Message::Tunnelled(header, sealed)) => [&header.emit_tunnelled()[..], sealed].concat(),
         Ok(Message::Flood(header, frame)) => [&header.emit()[..], frame].concat(),
         Ok(Message::SuperFrame(header, size, frame)) => {
             super_frame(frame, size);
@@ -210,6 +225,7 @@ fn message_corpus() -> Vec<Vec<u8>> {
         .to_vec(),
         [&unicast.emit()[..], &[1; 60]].concat(),
         [&flood.emit()[..], &[2; 60]].concat(),
+        [&unicast.emit_tunnelled()[..], &[5; 60]].concat(),
         [
             &unicast.emit_super_frame(20)[..],
             &[2, 0, 0, 0, 0, 8, 2, 0, 0, 0, 0, 9, 8, 0],
@@ -275,6 +291,10 @@ fn control_corpus() -> Vec<Vec<u8>> {
         Control::Routed(routed),
         Control::Relayed(relayed),
         Control::Ready(true),
+        Control::Introduction(Introduction {
+            certificate: vec![1, 2, 3],
+            settings: vec![("mtu".to_owned(), "1376".to_owned())],
+        }),
     ]
     .map(|message| message.emit())
     .to_vec()
@@ -323,6 +343,7 @@ fn router_corpus() -> Vec<Vec<u8>> {
         oldest: 1,
         newest: 1,
         password: false,
+        is_applicant: false,
         cluster: [0; 8],
     };
     // A preamble, then a handshake chunk of 32 bytes.

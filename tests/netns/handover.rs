@@ -14,13 +14,13 @@ use super::upgrade::released;
 const HOSTS: [&str; 3] = ["host1", "host2", "host3"];
 const PASSWORD: &str = "--password=the-password-of-this-lab";
 /// A policy that admits everybody: the rules are there, and must not lapse.
-const POLICY: &str = r#"{"kind": "NetworkPolicy", "metadata": {"name": "all"}, "spec": {"podSelector": {}, "ingress": [{}]}}"#;
+pub(super) const POLICY: &str = r#"{"kind": "NetworkPolicy", "metadata": {"name": "all"}, "spec": {"podSelector": {}, "ingress": [{}]}}"#;
 
-fn sh(lab: &Lab, host: &str, script: &str) -> String {
+pub(super) fn sh(lab: &Lab, host: &str, script: &str) -> String {
     lab.ok(host, &["sh", "-ec", script])
 }
 
-fn address(lab: &Lab, name: &str) -> String {
+pub(super) fn address(lab: &Lab, name: &str) -> String {
     eventually(name, SOON, || {
         let found = lab.exec("host1", &["weft", "dns-lookup", name]).printed;
         ensure(!found.is_empty(), "no address").map(|()| found.trim().to_owned())
@@ -29,7 +29,7 @@ fn address(lab: &Lab, name: &str) -> String {
 
 /// Ends tasks of [`super::steady`], of which none may have failed.
 #[track_caller]
-fn end_unharmed(tasks: Vec<(String, Helper)>) {
+pub(super) fn end_unharmed(tasks: Vec<(String, Helper)>) {
     let ended = tasks
         .into_iter()
         .map(|(what, task)| thread::spawn(|| (what, task.end())));
@@ -55,7 +55,7 @@ fn end_unharmed(tasks: Vec<(String, Helper)>) {
     assert!(harmed.is_empty(), "{harmed:?}");
 }
 
-fn steady(lab: &Lab, place: &str, what: &str, to: &str) -> (String, Helper) {
+pub(super) fn steady(lab: &Lab, place: &str, what: &str, to: &str) -> (String, Helper) {
     (
         format!("{place}: {what} {to}"),
         lab.helper(place, &["steady", what, to]),
@@ -83,7 +83,7 @@ fn has_one_router(lab: &Lab, host: &str) {
     });
 }
 
-fn terminations(lab: &Lab, host: &str) -> u64 {
+pub(super) fn terminations(lab: &Lab, host: &str) -> u64 {
     metrics(lab, host)["weft_connection_terminations_total"]
 }
 

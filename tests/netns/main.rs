@@ -21,6 +21,7 @@ mod breakages;
 mod callers;
 #[path = "../policies/cases.rs"]
 mod cases;
+mod certificates;
 mod clones;
 mod cni;
 mod comeback;
@@ -39,6 +40,7 @@ mod handover;
 mod helper;
 mod hostile;
 mod idle;
+mod joining;
 mod kernels;
 mod kubernetes;
 mod leftovers;

@@ -71,6 +71,7 @@ fn knocks(to: &str, password: &str, cluster: &str, pause: &str) {
 fn spoils(to: &str, password: &str) {
     let (since, manifest) = (u64::MAX, None);
     let policy = Revision {
+        signature: None,
         since,
         manifest,
         after: Vec::new(),
@@ -92,6 +93,7 @@ fn spoils(to: &str, password: &str) {
 /// Says these as a run of a peer, until it is told to end.
 fn says(to: &str, password: &str, who: PeerName, generation: u64, mut said: Vec<Entry>) {
     let info = PeerInfo {
+        subject: None,
         nickname: Nickname::new("ghost"),
         uid: PeerUid(7),
         port: PORT,

@@ -8,6 +8,7 @@
     reason = "the texts are help for people, who read [:PORT] as optional"
 )]
 
+mod admin;
 mod attach;
 mod capture;
 mod check;
@@ -16,6 +17,7 @@ mod earlier;
 mod env;
 mod gateway;
 mod host;
+mod invite;
 pub mod lab;
 pub mod launch;
 mod migrate;
@@ -73,6 +75,7 @@ pub struct GlobalArgs {
     reason = "a comment here would replace the help text of the command's arguments"
 )]
 pub enum ClientCommand {
+    Invite(invite::InviteArgs),
     Setup(setup::SetupArgs),
     Status(status::StatusArgs),
     #[command(alias = "down")]
@@ -93,6 +96,8 @@ pub enum ClientCommand {
     Policy(policy::PolicyCommand),
     #[command(subcommand)]
     Gateway(gateway::GatewayCommand),
+    #[command(subcommand)]
+    Admin(admin::AdminCommand),
     Password(password::PasswordArgs),
     Settings(settings::SettingsArgs),
     Check(check::CheckArgs),
@@ -124,6 +129,7 @@ pub enum DebugCommand {
 impl ClientCommand {
     async fn dispatch(self, caller: &mut Caller) -> Done {
         match self {
+            Self::Invite(args) => invite::run(caller, args).await,
             Self::Setup(args) => setup::run(caller, args).await,
             Self::Status(args) => status::run(caller, &args).await,
             Self::Stop(_) => stop::run(caller).await,
@@ -139,6 +145,7 @@ impl ClientCommand {
             Self::Service(what) => service::run(caller, what).await,
             Self::Policy(what) => policy::run(caller, what).await,
             Self::Gateway(what) => gateway::run(caller, what).await,
+            Self::Admin(what) => admin::run(caller, what).await,
             Self::Password(args) => password::run(caller, args).await,
             Self::Settings(args) => settings::run(caller, args).await,
             Self::Check(args) => check::run(caller, &args).await,

@@ -4,25 +4,27 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
+use weft_api::trust::RevokeHosts;
 use weft_api::types::{Revoke, Revoked, TakenOver};
 use weft_api::{CallError, Client};
 
 use crate::caller::{Caller, Done};
+use crate::commands::admin::nicknames;
 use crate::commands::missed::Missed;
 use crate::commands::password::{fresh_revocation_password, given_or, is_of_revocation};
 use crate::output::lines;
 
-/// Ban compromised hosts, and change the password on all others
+/// Ban compromised hosts for good
 ///
-/// All other reachable hosts get a new password at once and keep their connections; it is printed. The banned
-/// hosts cannot come back without it, and their addresses are taken over. Hosts that are down meanwhile must be
-/// launched with the new password.
+/// Their addresses are taken over. With certificates nothing else changes, and hosts that are down learn of it when they
+/// return. With a password, all other hosts within reach get a new one, which is printed; those that are down must be
+/// launched with it.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Example:
@@ -40,6 +42,13 @@ pub struct RevokeArgs {
 }
 
 pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> Done {
+    if caller.client.trust().await?.network.is_some() {
+        ensure!(
+            args.password_file.is_none(),
+            "this network has certificates, and needs no new password: leave --password-file out"
+        );
+        return revoke_certificates(caller, args.hosts).await;
+    }
     let file = args.password_file.as_deref();
     let (password, made) = given_or(file, fresh_revocation_password)?;
     if made.is_none() && is_of_revocation(&password) {
@@ -109,14 +118,51 @@ async fn finish_revocation(
             "{hosts} of {all} hosts have the new password, {id}; launch the others with it: `weft host list` shows who is missing"
         )
     });
+    outcome.addresses = take_all_over(caller, gone, deadline).await;
+}
+
+async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Done {
+    let (before, request) = (caller.client.trust().await?, RevokeHosts { hosts });
+    let kept = caller.client.revoke_hosts(&request).await?;
+    let after = caller.client.trust().await?;
+    if !kept.hosts.is_empty() {
+        caller.output.note(&format!(
+            "these hosts were admitted by them, and stay; revoke those that are not yours: {}",
+            nicknames(&kept.hosts)
+        ));
+    }
+    if !kept.objects.is_empty() {
+        caller.output.note(&format!(
+            "these were changed last by them, and stay; check them: {}",
+            kept.objects.join(", ")
+        ));
+    }
+    if after.admins != before.admins {
+        caller
+            .output
+            .note("hosts that they have admitted and that are down now need a new invitation");
+    }
+    for open in after.invitations.iter().filter(|it| it.reusable) {
+        caller.output.note(&format!("whoever has the token of the invitation {0} can join again: `weft invite --cancel {0}`", open.id));
+    }
+    let addresses = take_all_over(caller, &request.hosts, Instant::now() + TIMEOUT).await;
+    caller.show(&json!({ "addresses": addresses, "kept": kept }), |_| {
+        String::new()
+    })
+}
+
+/// Takes over the addresses of revoked hosts; returns how many.
+async fn take_all_over(caller: &mut Caller, gone: &[String], deadline: Instant) -> u64 {
+    let mut addresses = 0;
     for host in gone {
         match take_over(&caller.client, host, deadline).await {
-            Ok(taken) => outcome.addresses += taken.addresses,
+            Ok(taken) => addresses += taken.addresses,
             Err(error) => caller.output.note(&format!(
                 "the addresses of {host} are not free yet ({error}): run `weft host remove {host}` later"
             )),
         }
     }
+    addresses
 }
 
 /// How long the remaining hosts may take to switch passwords, and the revoked one to become unreachable.

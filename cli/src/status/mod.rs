@@ -257,6 +257,7 @@ pub(crate) fn span(seconds: u64) -> String {
 
 fn router(text: &mut Lines, router: &Router, paint: Paint) {
     let encryption = match router.encryption {
+        Encryption::Enabled if router.certificates => "enabled (certificates)".to_owned(),
         Encryption::Enabled => router.encryption.to_string(),
         Encryption::Open => paint.bad(&router.encryption.to_string()),
     };

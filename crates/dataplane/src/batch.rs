@@ -12,6 +12,7 @@ use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::fragment::Split;
 use weft_router::frames::offload::Segmenter;
 use weft_router::frames::pieces::Cut;
+use weft_router::frames::tunnels::{Sealer, TUNNEL_OVERHEAD};
 use weft_wire::message::{FRAGMENT_LEN, UNICAST_LEN, UnicastHeader};
 use weft_wire::packet::{HEADER_LEN, OVERHEAD};
 
@@ -164,6 +165,34 @@ impl Batch {
         while let Some(len) = segmenter.next_len() {
             let write = |room: &mut [u8]| segmenter.write_next(room);
             self.push(shared, egress, &header, len, write);
+        }
+    }
+
+    /// The same through a tunnel, to a destination beyond the neighbour.
+    pub(super) fn push_tunnelled(
+        &mut self,
+        shared: &Shared,
+        egress: &Arc<Egress>,
+        sealer: &Sealer,
+        mut header: UnicastHeader,
+        mut segmenter: Segmenter<'_>,
+    ) {
+        header.unfinished = segmenter.leave_unfinished();
+        segmenter.fit(
+            egress
+                .limit
+                .saturating_sub(OVERHEAD + UNICAST_LEN + TUNNEL_OVERHEAD),
+        );
+        while let Some(len) = segmenter.next_len() {
+            let write =
+                |room: &mut [u8]| sealer.seal(&header, room, |frame| segmenter.write_next(frame));
+            self.push(
+                shared,
+                egress,
+                &header.emit_tunnelled(),
+                len + TUNNEL_OVERHEAD,
+                write,
+            );
         }
     }
 

@@ -10,13 +10,13 @@ use weft_router::frames::offload::{
     Coalesced, Coalescer, Partial, Segmenter, checksum_place, super_frame_header,
 };
 use weft_router::frames::switch::{self, Flooded, Received};
-use weft_wire::message::{FloodHeader, Message, UnicastHeader};
+use weft_wire::message::{FloodHeader, Message, UNICAST_LEN, UnicastHeader};
 use weft_wire::{Frame, Network, PeerName};
 
 use super::batch::Batch;
 use super::forwarding::{Egress, Forwarding};
 use super::inject::{Held, Injector};
-use super::{Shared, Sighting, add};
+use super::{BUFFER, Shared, Sighting, add};
 
 /// Receives after which frames waiting to be coalesced are delivered, however much other traffic arrives.
 const MAX_RECEIVES: u32 = 64;
@@ -32,6 +32,8 @@ pub(super) struct Delivery<'a> {
     /// Receives through which some of them have waited.
     receives: u32,
     injector: Injector<'a>,
+    /// Where frames from tunnels are opened.
+    opened: Box<[u8]>,
 }
 
 impl<'a> Delivery<'a> {
@@ -43,6 +45,7 @@ impl<'a> Delivery<'a> {
             network: Network::DEFAULT,
             receives: 0,
             injector: Injector::new(shared),
+            opened: vec![0; BUFFER].into(),
         }
     }
 
@@ -72,8 +75,13 @@ impl<'a> Delivery<'a> {
         forwarding: &Forwarding,
     ) -> Result<(), DropReason> {
         match message {
-            Message::Unicast(header, frame) => self.unicast(header, frame, forwarding),
+            Message::Unicast(header, frame) => {
+                forwarding.tunnels.check_bare(&header, from)?;
+                self.unicast(header, frame, forwarding)
+            }
+            Message::Tunnelled(header, sealed) => self.tunnelled(header, sealed, forwarding),
             Message::SuperFrame(header, size, frame) => {
+                forwarding.tunnels.check_bare(&header, from)?;
                 if let Some(frame) = self.super_frame(header, size, frame, forwarding)? {
                     self.injector.inject(header.network, frame, forwarding);
                 }
@@ -100,6 +108,7 @@ impl<'a> Delivery<'a> {
             self.release(held, forwarding);
             return self.message(message, from, forwarding);
         };
+        forwarding.tunnels.check_bare(&header, from)?;
         if let Some(frame) = self.super_frame(header, size, frame, forwarding)? {
             self.injector.hold(held, header.network, frame, forwarding);
         }
@@ -126,17 +135,49 @@ impl<'a> Delivery<'a> {
                 } = header;
                 self.deliver(&frame, unfinished, network, source, forwarding)
             }
+            Received::Relay => self.relay(header, UnicastHeader::emit, bytes, forwarding),
+        }
+    }
+
+    fn tunnelled(
+        &mut self,
+        header: UnicastHeader,
+        sealed: &[u8],
+        forwarding: &Forwarding,
+    ) -> Result<(), DropReason> {
+        match switch::decide_route(&header, forwarding.us) {
+            Received::Drop(reason) => Err(reason),
             Received::Relay => {
-                let path_to = forwarding.peer_routes.get(&header.destination);
-                let egress = &path_to.ok_or(DropReason::NoRoute)?.egress;
-                let header = UnicastHeader {
-                    hops: header.hops.saturating_sub(1),
-                    ..header
-                };
-                self.pass(egress, &header.emit(), bytes);
-                Ok(())
+                self.relay(header, UnicastHeader::emit_tunnelled, sealed, forwarding)
+            }
+            Received::Deliver => {
+                let mut buffer = std::mem::take(&mut self.opened);
+                let room = buffer
+                    .get_mut(..sealed.len())
+                    .ok_or(DropReason::MalformedFrame);
+                let done = room.and_then(|room| {
+                    room.copy_from_slice(sealed);
+                    self.unicast(header, forwarding.tunnels.open(&header, room)?, forwarding)
+                });
+                self.opened = buffer;
+                done
             }
         }
+    }
+
+    /// Sends what follows a header on towards its destination.
+    fn relay(
+        &mut self,
+        header: UnicastHeader,
+        emit: fn(UnicastHeader) -> [u8; UNICAST_LEN],
+        bytes: &[u8],
+        forwarding: &Forwarding,
+    ) -> Result<(), DropReason> {
+        let path_to = forwarding.peer_routes.get(&header.destination);
+        let egress = &path_to.ok_or(DropReason::NoRoute)?.egress;
+        let hops = header.hops.saturating_sub(1);
+        self.pass(egress, &emit(UnicastHeader { hops, ..header }), bytes);
+        Ok(())
     }
 
     /// Relays a super-frame, or returns it if it is for this host.

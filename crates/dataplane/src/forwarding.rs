@@ -12,6 +12,7 @@ use weft_router::frames::macs::bindings::{BindingView, answer};
 use weft_router::frames::macs::table::MacView;
 use weft_router::frames::session::SendSession;
 use weft_router::frames::switch::View;
+use weft_router::frames::tunnels::Tunnels;
 use weft_wire::resolution::Answer;
 use weft_wire::{Frame, MacAddr, Network, PeerName};
 
@@ -67,6 +68,8 @@ pub struct Forwarding {
     pub bindings: BindingView,
     /// The route to each peer.
     pub peer_routes: ByPeer<PeerRoute>,
+    /// What frames are sealed with that others relay.
+    pub tunnels: Tunnels,
     /// The next hops for a flooded frame, by origin.
     pub flood: ByPeer<Vec<Arc<Egress>>>,
     /// Neighbours frames are accepted from: their connections are established.
@@ -92,6 +95,7 @@ impl Forwarding {
             macs: MacView::default(),
             bindings: BindingView::default(),
             peer_routes: ByPeer::default(),
+            tunnels: Tunnels::default(),
             flood: ByPeer::default(),
             neighbours: ByPeer::default(),
             sessions: HashMap::default(),

@@ -162,7 +162,10 @@ impl Loop<'_> {
         receiver.activity.note_received(len, ahead);
         let (conn, peer) = (receiver.conn, receiver.peer);
         match parse(message)? {
-            message @ (Message::Unicast(..) | Message::Flood(..) | Message::SuperFrame(..)) => {
+            message @ (Message::Unicast(..)
+            | Message::Tunnelled(..)
+            | Message::Flood(..)
+            | Message::SuperFrame(..)) => {
                 accepts(forwarding, peer)?;
                 self.delivery.message(message, peer, forwarding)
             }

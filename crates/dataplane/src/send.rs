@@ -74,6 +74,21 @@ impl<'a> Sender<'a> {
                 if let Some(demand) = &path_to.demand {
                     demand.note_sent();
                 }
+                if path_to.egress.peer != destination {
+                    match forwarding.tunnels.sealer(destination) {
+                        Ok(None) => {}
+                        Ok(Some(sealer)) => {
+                            return self.batch.push_tunnelled(
+                                self.shared,
+                                &path_to.egress,
+                                &sealer,
+                                header,
+                                segmenter,
+                            );
+                        }
+                        Err(reason) => return counters.drop(reason, segmenter.frames()),
+                    }
+                }
                 match whole(&path_to.egress, vnet, bytes) {
                     Some((cut, size)) => {
                         let head = header.emit_super_frame(size);

@@ -39,7 +39,7 @@ pub mod big_tcp;
 pub mod bridge;
 pub mod bridge_link;
 pub mod busy_resources;
-mod capability;
+pub mod capability;
 pub mod datagrams;
 pub mod descriptors;
 pub mod executor;

@@ -28,7 +28,7 @@ use crate::{
     Answer, Failure, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways, services,
 };
 
-type Outcome<T> = Result<Pending<T>, Failure>;
+pub(crate) type Outcome<T> = Result<Pending<T>, Failure>;
 
 /// Objects and passwords, which change on all hosts once they are on this one's disk.
 impl Peer {
@@ -118,6 +118,7 @@ impl Peer {
         origin: Origin,
         now: Now,
     ) -> Outcome<api::AddedPassword> {
+        self.ensure_no_certificates()?;
         if !self.config.mesh.password {
             return Err(Failure::bad("this network has no password")
                 .hint("stop weft on all hosts, and launch them with one"));
@@ -133,6 +134,7 @@ impl Peer {
 
     /// Removes a password. Unless forced, fails and lists the peers that know no other one.
     pub fn remove_password(&mut self, id: &str, force: bool, now: Now) -> Outcome<()> {
+        self.ensure_no_certificates()?;
         let edit = PasswordEdit::remove(&self.objects.passwords, id, force, &self.mesh, now)?;
         Ok(self.stage(Edit::Password(edit), now).with(()))
     }
@@ -145,6 +147,7 @@ impl Peer {
         force: bool,
         now: Now,
     ) -> Outcome<api::Revoked> {
+        self.ensure_no_certificates()?;
         if !self.config.mesh.password {
             return Err(Failure::bad(
                 "this network has no password: whoever reaches a host can join it",
@@ -160,7 +163,17 @@ impl Peer {
         Ok(self.reply_when_saved(revoked))
     }
 
-    fn stage(&mut self, edit: Edit, now: Now) -> Ticket {
+    fn ensure_no_certificates(&self) -> Result<(), Failure> {
+        if self.objects.staged_trust().is_none() {
+            return Ok(());
+        }
+        Err(
+            Failure::bad("this network has certificates, and no password admits a host")
+                .hint("`weft invite` adds a host, and `weft host revoke HOST` shuts one out"),
+        )
+    }
+
+    pub(crate) fn stage(&mut self, edit: Edit, now: Now) -> Ticket {
         let ticket = self.outbox.ticket();
         self.objects.stage(ticket, edit, now);
         self.derived.stale.state = true;
@@ -709,7 +722,7 @@ impl Peer {
         self.reply(Save::Attempted, Enforce::Removal).with(value)
     }
 
-    fn reply(&mut self, save: Save, enforce: Enforce) -> Ticket {
+    pub(crate) fn reply(&mut self, save: Save, enforce: Enforce) -> Ticket {
         // Rules that have failed are tried again at once.
         let has_failed = |part| !self.kernel.troubles(part).is_empty();
         match enforce {

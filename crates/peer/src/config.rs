@@ -1,12 +1,14 @@
 //! What a peer is told when it starts.
 
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, SocketAddrV4};
 
 use weft_api::Cidr as ApiCidr;
 use weft_dns::Domain;
 use weft_gossip::{DefaultRange, PeerInfo};
 use weft_ipam::{Cidr, Init, Rules, Times};
-use weft_router::{Identity, Psk, Target};
+use weft_router::{Identity, NetworkSettings, Psk, Target};
+use weft_trust::{Subject, Verify};
 use weft_wire::control::Suite;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
@@ -33,6 +35,10 @@ pub struct Config {
     pub bridge: String,
     /// Where the state found at the start was put, if it was a copy of another host's.
     pub copied_state: Option<String>,
+    /// The [`NetworkSettings`] that this host was not told, and takes from its targets while it has given out no address.
+    pub untold: BTreeSet<String>,
+    /// How signatures are checked.
+    pub verify: Verify,
     /// The rule that is switched off. Only the simulation does that, to prove that its checks notice.
     pub broken: Option<Rule>,
 }
@@ -42,7 +48,7 @@ pub struct Config {
 pub struct MeshConfig {
     /// The cluster's name, which is part of every key made from a password.
     pub cluster: String,
-    /// Whether the router was launched with a password.
+    /// Whether hosts need a password or a certificate to join.
     pub password: bool,
     /// The TCP and UDP port.
     pub port: u16,
@@ -117,6 +123,16 @@ pub enum Rule {
     RemoteLabels,
     /// Replies and address messages wait for the disk.
     SaveFirst,
+    /// Only a revision that an admin has signed changes an object.
+    SignedObjects,
+    /// Its signature covers its time.
+    SignedTimes,
+    /// A neighbour needs a certificate that an admin has signed.
+    Certificates,
+    /// A peer's entries count only under its seal.
+    Seals,
+    /// A revoked host's certificate does not count.
+    Revocations,
 }
 
 impl Config {
@@ -135,8 +151,50 @@ impl Config {
         }
     }
 
+    /// The settings that all hosts share. Those of a feature that is switched off here are left out.
+    pub(crate) fn network_settings(&self, is_new: bool) -> NetworkSettings {
+        let IpamConfig {
+            pools,
+            default_subnets,
+            ..
+        } = &self.ipam;
+        let ranges: Vec<_> = pools.iter().map(Cidr::to_string).collect();
+        let subnet = default_subnets
+            .iter()
+            .find(|subnet| !pools.contains(subnet));
+        let values = [
+            (NetworkSettings::MTU, Some(self.mesh.mtu.to_string())),
+            (
+                NetworkSettings::RANGES,
+                pools.first().map(|_| ranges.join(",")),
+            ),
+            (
+                NetworkSettings::SUBNET,
+                pools
+                    .first()
+                    .map(|_| subnet.map(Cidr::to_string).unwrap_or_default()),
+            ),
+            (
+                NetworkSettings::DOMAIN,
+                self.dns.as_ref().map(|dns| dns.domain.to_string()),
+            ),
+        ];
+        let values = values
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        let values: std::collections::BTreeMap<_, _> = values.collect();
+        let adoptable = self
+            .untold
+            .iter()
+            .filter(|name| is_new && values.contains_key(*name));
+        NetworkSettings {
+            adoptable: adoptable.cloned().collect(),
+            values,
+        }
+    }
+
     /// What this peer first publishes about itself.
-    pub(crate) fn peer_info(&self, started: u64) -> PeerInfo {
+    pub(crate) fn peer_info(&self, subject: Subject, started: u64) -> PeerInfo {
         let range = |pool: Cidr| DefaultRange {
             first: pool.first().into(),
             prefix: pool.prefix(),
@@ -150,6 +208,7 @@ impl Config {
             version: self.version.to_owned(),
             started,
             node: None,
+            subject: self.mesh.password.then(|| Box::new(subject)),
             ranges: Cidr::first_of_each_family(&self.ipam.pools)
                 .into_iter()
                 .map(range)

@@ -82,7 +82,7 @@ impl Reasons {
             let (we, they) = if self.password {
                 ("has one", "has none")
             } else {
-                ("has none", "has one")
+                ("has none", "has one, or wants a line from `weft invite`")
             };
             return format!("{ONE_SIDE}: this host {we} and the other {they}");
         }
@@ -324,7 +324,11 @@ mod tests {
         let refused = "Connection refused (os error 111)";
         for (password, why, end) in [
             (true, one_side, "this host has one and the other has none"),
-            (false, one_side, "this host has none and the other has one"),
+            (
+                false,
+                one_side,
+                "this host has none and the other has one, or wants a line from `weft invite`",
+            ),
             (
                 true,
                 "no answer from 192.0.2.1:6783 within 5s",

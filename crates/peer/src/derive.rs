@@ -70,6 +70,7 @@ pub(crate) struct Derived {
 #[derive(Debug, Default)]
 pub(crate) struct Stale {
     pub(crate) selectors: bool,
+    pub(crate) conversion: bool,
     pub(crate) services: bool,
     pub(crate) gateways: bool,
     pub(crate) links: bool,
@@ -137,7 +138,13 @@ impl Peer {
         let mut have_names_changed = self.mesh.take_name_change();
 
         stale.selectors |= self.objects.take_change();
-        if stale.selectors || stale.state {
+        if stale.selectors {
+            self.derive_trust(now);
+        }
+        if stale.conversion || stale.selectors || stale.state {
+            stale.state |= self.advance_conversion(now);
+        }
+        if (stale.selectors || stale.state) && self.objects.trust.is_none() {
             if let Some(warning) = self.membership(now).finish_rejoining() {
                 self.warnings.add(warning);
             }

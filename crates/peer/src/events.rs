@@ -94,6 +94,9 @@ impl Peer {
         if !failed.is_empty() {
             self.on_committed(failed, now);
         }
+        if self.trust.expire(at) {
+            self.derive_trust(now);
+        }
         self.derived.stale.selectors |= self.containers.wanted.expire(&mut self.mesh, at);
         if self.needs_reviews() && self.upkeep.next_review <= at {
             self.upkeep.next_review = at + REVIEW_INTERVAL;
@@ -126,6 +129,7 @@ impl Peer {
     /// Cleans up: old MACs, leftovers of containers and objects, and peers that have gone silent.
     fn maintain(&mut self, now: Now) {
         self.release_ended_attachments(now);
+        self.drop_void_objects(now.instant);
         let of_services = self.service_addresses();
         let (mesh, at) = (&mut self.mesh, now.instant);
         self.containers.expire(mesh, at);
@@ -194,11 +198,12 @@ impl Peer {
 
     fn on_committed(&mut self, committed: Vec<Committed>, now: Now) {
         self.derived.stale.state = true;
-        if self.config.mesh.password {
+        if self.uses_passwords() {
             password::publish(&self.objects.passwords, &mut self.mesh, now.instant);
         }
         for (ticket, result) in committed {
             match result {
+                _ if self.answer_applicant(ticket, &result, now) => {}
                 Ok(Some(Kind::Policy)) => {
                     self.outbox
                         .hold(ticket, Answer::Done, Save::No, Enforce::SharedPolicies)
@@ -339,7 +344,7 @@ impl Peer {
             Event::CaughtUp(peer) => {
                 self.rejoining.handle_caught_up();
                 self.derived.hold(peer);
-                self.derived.stale.state |= self.config.mesh.password;
+                self.derived.stale.state |= self.uses_passwords();
             }
             Event::Forget(peer) => {
                 self.objects.forget(peer);
@@ -375,11 +380,17 @@ impl Peer {
     }
 
     fn on_published(&mut self, peer: PeerName, entry: Entry, now: Now) {
+        let uses_passwords = self.uses_passwords();
         let stale = &mut self.derived.stale;
         match entry {
             Entry::Network(key) => self.networks.add_peer(peer, &key),
+            Entry::Certificate(_) => stale.conversion = true,
+            Entry::Grant(grant) => {
+                stale.conversion = true;
+                self.handle_grant(*grant);
+            }
             // A network without a password has none to replace.
-            Entry::Password(id, entry) if self.config.mesh.password => {
+            Entry::Password(id, entry) if uses_passwords => {
                 if password::handle_published(&mut self.objects.passwords, peer, &id, &entry, now) {
                     password::publish(&self.objects.passwords, &mut self.mesh, now.instant);
                     stale.state = true;
@@ -403,6 +414,7 @@ impl Peer {
             }
             // The mesh handles these itself.
             Entry::Password(..)
+            | Entry::RelayKeys(_)
             | Entry::Peer(_)
             | Entry::Link(..)
             | Entry::Ring(..)
@@ -424,6 +436,9 @@ impl Peer {
             Entry::Carrier(gateway, _) => self.gateways.set_remote(peer, gateway, None),
             Entry::WantedLabels(_) => stale.selectors |= self.containers.wanted.set(peer, None),
             Entry::Peer(_)
+            | Entry::Certificate(_)
+            | Entry::RelayKeys(_)
+            | Entry::Grant(_)
             | Entry::Link(..)
             | Entry::Ring(..)
             | Entry::Name { .. }
@@ -439,7 +454,7 @@ impl Peer {
         match event {
             RouterEvent::Connected { peer, hello, .. } => {
                 info!(%peer, nickname = %hello.nickname, "connected");
-                if self.config.mesh.password {
+                if self.uses_passwords() {
                     self.membership(now).greet(peer, &hello.version);
                     self.derived.stale.state = true;
                 }
@@ -476,6 +491,8 @@ impl Peer {
                 warn!(%remote, reason = reason.label(), by_peer, "refused: {text}");
             }
             RouterEvent::Message { from, body } => self.on_host_message(from, &body, now),
+            RouterEvent::Application(application) => self.on_application(&application, now),
+            RouterEvent::Adopt(settings) => self.adopted = Some(settings),
             RouterEvent::TargetsChanged => self.derived.stale.state = true,
             RouterEvent::FastDatapath { peer, event } => self.on_fast_datapath(peer, event),
             event => self.effects.push_back(Effect::Router(event)),
@@ -508,7 +525,7 @@ impl Peer {
                 Ok(removed) => self.mesh.dismiss(removed),
                 Err(error) => debug!(peer = %from, %error, "malformed notice of a removal"),
             },
-            REVOCATION | STANDING if !self.config.mesh.password => {}
+            REVOCATION | STANDING if !self.uses_passwords() => {}
             REVOCATION => self.membership(now).handle_revocation(from, text),
             STANDING => self.membership(now).handle_standing(from, text),
             _ => self.surveys.handle_answer(from, number, text, now),
@@ -532,6 +549,9 @@ impl Peer {
         match event {
             IpamEvent::Persist(saved) => {
                 self.rejoining.last_change = Some(now.instant);
+                if saved.ring.is_some() {
+                    self.mesh.router.settings_mut().adoptable.clear();
+                }
                 self.outbox.disk.set_pool(saved.pool, Some(saved));
                 // This may have resolved a conflict.
                 stale.fast_datapath = true;

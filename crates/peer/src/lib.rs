@@ -41,6 +41,7 @@ pub mod state;
 mod status;
 mod survey;
 mod time;
+mod trust;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -49,7 +50,7 @@ use thiserror::Error;
 use weft_api::{Cidr, ContainerId};
 use weft_dns::{Name, NameTable};
 use weft_ipam::{Pools, PoolsConfig};
-use weft_router::{Identity, Psk, Router};
+use weft_router::{Identity, Psk, Router, TargetState};
 use weft_wire::{PeerName, PeerUid};
 
 pub use self::config::{Config, DnsConfig, IpamConfig, MeshConfig, Rule};
@@ -71,6 +72,7 @@ pub use self::status::{
     ServiceView,
 };
 pub use self::time::{Now, run_number};
+pub use self::trust::joining::{Joined, Joining};
 
 use self::containers::Containers;
 use self::datapaths::Datapaths;
@@ -88,6 +90,7 @@ use self::revocation::Rejoining;
 use self::state::{Neighbours, State};
 use self::status::Warnings;
 use self::survey::Surveys;
+use self::trust::Trust;
 
 /// How often gateways are reviewed, and other things that depend on time, while there are any.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
@@ -131,6 +134,11 @@ pub enum StartError {
         "the running router is the peer {0}, and this one would be another: give the same --name and --state-dir"
     )]
     OtherPeer(PeerName),
+    /// Its certificate is for another name or key.
+    #[error(
+        "this host's certificate is for the peer {0}: launch it with `--name {0}`, or without --name if it has joined by an invitation"
+    )]
+    OtherSubject(PeerName),
 }
 
 /// A complete peer, without its host. Call [`Peer::poll_effect`] until it returns `None` after every input and command.
@@ -146,6 +154,9 @@ pub struct Peer {
     datapaths: Datapaths,
     cluster: Cluster,
     rejoining: Rejoining,
+    trust: Trust,
+    /// The network's settings, once a target has told others than this run has.
+    adopted: Option<BTreeMap<String, String>>,
     surveys: Surveys,
     /// The commands that wait for the allocator, with the container and address that each is about.
     allocations: BTreeMap<Ticket, Option<(ContainerId, Option<Cidr>)>>,
@@ -192,6 +203,13 @@ impl Peer {
             // The predecessor has kept the list of interfaces up to date.
             start.ports = None;
         }
+        if let Some(trust) = &start.state.sections.trust {
+            let subject = trust.certificate.subject;
+            if subject != trust::subject(&start.identity, config.name) {
+                return Err(StartError::OtherSubject(subject.name));
+            }
+            start.password = None;
+        }
         let Start {
             state, password, ..
         } = &start;
@@ -201,7 +219,11 @@ impl Peer {
             state.history.passwords.clone(),
             password.as_ref(),
         );
-        let mut mesh = start_mesh(&config, &start, handover.as_mut(), passwords.keys(), now)?;
+        let psks = sections
+            .trust
+            .as_ref()
+            .map_or_else(|| passwords.keys(), trust::psks);
+        let mut mesh = start_mesh(&config, &start, handover.as_mut(), psks, now)?;
         password::publish(&passwords, &mut mesh, at);
         let mut warnings = Warnings::default();
         if let Some(objection) = passwords.objection(password.as_ref()) {
@@ -217,6 +239,8 @@ impl Peer {
             datapaths: Datapaths::default(),
             cluster: Cluster::new(sections),
             rejoining: Rejoining::default(),
+            trust: Trust::new(&start.identity, config.name),
+            adopted: None,
             surveys: Surveys::default(),
             allocations: BTreeMap::new(),
             upkeep: Upkeep {
@@ -249,6 +273,7 @@ impl Peer {
             mesh,
             config,
         };
+        peer.derive_trust(now);
         peer.set_addresses(start.addresses);
         if let Some(view) = start.cluster {
             peer.handle(Input::Cluster(Box::new(view)), now);
@@ -325,12 +350,34 @@ impl Peer {
             (self.outbox.poll_timeout(now), "outbox"),
             (self.objects.poll_timeout(), "commit"),
             (self.surveys.poll_timeout(), "survey"),
+            (self.trust.poll_timeout(), "lent key"),
             (self.containers.wanted.poll_timeout(), "dry run"),
         ];
         let timers = timers.into_iter().filter_map(|(at, why)| Some((at?, why)));
         timers
             .chain(self.mesh.poll_timeout())
             .fold((self.upkeep.next_maintenance, "maintenance"), Ord::min)
+    }
+
+    /// The settings that this host has to start again with, if it has found that its network has others.
+    pub fn adopted(&self) -> Option<&BTreeMap<String, String>> {
+        self.adopted.as_ref()
+    }
+
+    /// Whether that may be about to happen: a target is being dialled for the first time, and none has answered.
+    pub fn awaits_settings(&self) -> bool {
+        let router = &self.mesh.router;
+        let is_open = |target: &weft_router::TargetStatus| {
+            target.state == TargetState::Dialling && target.last_error.is_none()
+        };
+        !router.settings().adoptable.is_empty()
+            && router.connected().is_empty()
+            && router.targets().iter().any(is_open)
+    }
+
+    /// The mesh, for the simulation's member that breaks the rules.
+    pub fn mesh_mut(&mut self) -> &mut Mesh {
+        &mut self.mesh
     }
 
     /// Gives the allocator the uptime, by which it counts leases.
@@ -370,6 +417,9 @@ fn start_mesh(
         router_seed,
         now.instant,
     );
+    let is_new =
+        state.sections.bindings.is_empty() && state.pools.iter().all(|pool| pool.ring.is_none());
+    *router.settings_mut() = config.network_settings(is_new);
     let learned = handover.and_then(|handover| {
         let is_same_network = router.resume(handover.router.clone(), now.instant);
         handover.is_up_to_date &= is_same_network;
@@ -401,7 +451,7 @@ fn start_mesh(
     }
     let settings = mesh::Settings {
         name: config.name,
-        info: config.peer_info(started),
+        info: config.peer_info(trust::subject(&start.identity, config.name), started),
         domain,
         mac_gossip: config.mesh.mac_gossip,
         generation: config.generation,

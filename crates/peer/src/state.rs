@@ -1,14 +1,15 @@
 //! What a peer saves, in the forms that the state files have. Those forms are a promise to earlier and later releases.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weft_dns::NameTable;
 use weft_gossip::Kind;
 use weft_ipam::{Cidr, Saved};
+use weft_trust::{AdminSignature, Certificate, PublicKey};
 use weft_wire::hex::unhex;
 use weft_wire::{NetworkKey, PeerName};
 use zeroize::Zeroizing;
@@ -61,7 +62,9 @@ pub struct Sections {
     pub networks: BTreeMap<String, NetworkState>,
     /// The passwords of the network, if there ever was more than one.
     pub passwords: BTreeMap<String, PasswordState>,
-    /// Policies, gateways and services, by kind and id.
+    /// This host's place in a network with certificates.
+    pub trust: Option<TrustState>,
+    /// Policies, gateways, services and what admins say of hosts, by kind and id.
     pub objects: BTreeMap<Kind, BTreeMap<String, SharedState>>,
     /// Labels that operators gave our own containers, by their ids.
     pub operator_labels: BTreeMap<String, BTreeMap<String, String>>,
@@ -84,20 +87,36 @@ pub struct SharedState {
     /// When it was applied or removed, Unix seconds.
     pub since: u64,
     /// The manifest; none once it is removed. The state is copied at every change, and this is not.
-    #[serde(
-        default,
-        serialize_with = "write_shared",
-        deserialize_with = "read_shared"
-    )]
+    #[serde(default)]
     pub manifest: Option<Arc<Value>>,
+    /// An admin's, in a network with certificates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signature: Option<Arc<AdminSignature>>,
 }
 
-fn write_shared<S: Serializer>(manifest: &Option<Arc<Value>>, to: S) -> Result<S::Ok, S::Error> {
-    manifest.as_deref().serialize(to)
+/// A host's place in a network with certificates.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TrustState {
+    /// The public keys that all trust begins with.
+    pub network_keys: BTreeSet<PublicKey>,
+    /// Its certificate, as it was admitted with.
+    pub certificate: Certificate,
+    /// The pre-shared keys of handshakes, hex. They admit nobody, but protect recorded traffic against a quantum computer.
+    pub psks: Vec<String>,
+    /// The secret of a network key, hex, if this host holds one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_key: Option<String>,
+    /// While the network is being converted: the certificates that this host has made for the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub converting: Option<Vec<Certificate>>,
 }
 
-fn read_shared<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Arc<Value>>, D::Error> {
-    Ok(Option::deserialize(from)?.map(Arc::new))
+impl TrustState {
+    /// All that must not be shown.
+    pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        self.psks.iter_mut().chain(&mut self.network_key)
+    }
 }
 
 /// One password, as the state file has it.

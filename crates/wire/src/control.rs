@@ -35,6 +35,8 @@ pub const PREAMBLE_LEN: usize = 16;
 const MAGIC: [u8; 4] = *b"weft";
 const MAX_TEXT: usize = 512;
 const MAX_POOLS: u16 = 64;
+const MAX_SETTINGS: usize = 32;
+const MAX_FIELD: usize = 4096;
 
 /// The first bytes each side sends, in clear.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +47,9 @@ pub struct Preamble {
     pub newest: u8,
     /// Whether the sender was given a password.
     pub password: bool,
-    /// First 8 bytes of a hash of the cluster's name.
+    /// Whether the sender is a new host that wants to redeem an invitation, and nothing else.
+    pub is_applicant: bool,
+    /// First 8 bytes of a hash of the cluster's name; from an applicant, 4 bytes each that name network and invitation.
     pub cluster: [u8; 8],
 }
 
@@ -54,7 +58,9 @@ impl Preamble {
     pub fn emit(self) -> Vec<u8> {
         let mut w = Writer::new();
         w.raw(&MAGIC).u8(self.oldest).u8(self.newest);
-        w.bool(self.password).u8(0).raw(&self.cluster);
+        w.bool(self.password)
+            .bool(self.is_applicant)
+            .raw(&self.cluster);
         w.into_bytes()
     }
 
@@ -72,12 +78,13 @@ impl Preamble {
         let oldest = r.u8("oldest protocol")?;
         let newest = r.u8("newest protocol")?;
         let password = r.bool("password flag")?;
-        let _reserved = r.u8("reserved")?;
+        let is_applicant = r.u8("flags")? & 1 == 1;
         let cluster = r.array("cluster tag")?;
         Ok(Self {
             oldest,
             newest,
             password,
+            is_applicant,
             cluster,
         })
     }
@@ -117,6 +124,10 @@ crate::labelled! {
         Protocol = "protocol",
         /// There are too many peers to be connected with all, and this connection carries nothing. Not a fault.
         Unneeded = "unneeded",
+        /// The network has certificates, and one side has none that counts.
+        Certificate = "certificate",
+        /// An invitation cannot be redeemed.
+        Invitation = "invitation",
     }
 }
 
@@ -138,6 +149,8 @@ impl RefusalReason {
             Self::Stopping => "stopping",
             Self::Protocol => "protocol error",
             Self::Unneeded => "not needed any more",
+            Self::Certificate => "no valid certificate",
+            Self::Invitation => "invitation refused",
         }
     }
 
@@ -275,6 +288,15 @@ pub struct Routed {
     pub body: Vec<u8>,
 }
 
+/// What a peer says before its [`Hello`], to one that has announced in the handshake that it reads this.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Introduction {
+    /// Its certificate; empty in a network without any.
+    pub certificate: Vec<u8>,
+    /// The settings that all hosts of its network share, by the names of their flags.
+    pub settings: Vec<(String, String)>,
+}
+
 /// One message on a control connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Control {
@@ -296,6 +318,10 @@ pub enum Control {
     FastDatapath(FastDatapathMessage),
     /// A piece of a control connection between two other peers, or between one and the receiver.
     Relayed(Relayed),
+    /// The sender's certificate and settings; before its hello.
+    Introduction(Introduction),
+    /// An applicant's only message, and the only answer that it gets.
+    Join(Vec<u8>),
 }
 
 const HELLO: u8 = 1;
@@ -307,6 +333,8 @@ const GOSSIP: u8 = 6;
 const ROUTED: u8 = 7;
 const FAST: u8 = 8;
 const RELAYED: u8 = 9;
+const INTRODUCTION: u8 = 10;
+const JOIN: u8 = 11;
 
 impl Control {
     /// The message's bytes.
@@ -337,6 +365,10 @@ impl Control {
             }
             Self::FastDatapath(message) => message.write(w.u8(FAST)),
             Self::Relayed(relayed) => relayed.write(w.u8(RELAYED)),
+            Self::Introduction(introduction) => introduction.write(w.u8(INTRODUCTION)),
+            Self::Join(bytes) => {
+                w.u8(JOIN).raw(bytes);
+            }
         }
         w.into_bytes()
     }
@@ -369,10 +401,35 @@ impl Control {
             }),
             FAST => Self::FastDatapath(FastDatapathMessage::read(&mut r)?),
             RELAYED => Self::Relayed(Relayed::read(&mut r)?),
+            INTRODUCTION => Self::Introduction(Introduction::read(&mut r)?),
+            JOIN => Self::Join(r.rest().to_vec()),
             value => return Err(Malformed::unknown("control message kind", value)),
         };
         r.finish("control message")?;
         Ok(message)
+    }
+}
+
+impl Introduction {
+    fn write(&self, w: &mut Writer) {
+        w.bytes16(&self.certificate);
+        for (name, value) in &self.settings {
+            w.text(name).text(value);
+        }
+    }
+
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let certificate = r.bytes16(MAX_FIELD, "certificate")?.to_vec();
+        let mut settings = Vec::new();
+        while r.remaining() > 0 {
+            let mut text = || r.text(MAX_FIELD, "setting").map(str::to_owned);
+            settings.push((text()?, text()?));
+            Malformed::check_len("list of settings", settings.len(), MAX_SETTINGS)?;
+        }
+        Ok(Self {
+            certificate,
+            settings,
+        })
     }
 }
 
@@ -520,7 +577,7 @@ mod tests {
     proptest! {
         #[test]
         fn preamble_is_read_back(oldest: u8, newest: u8, password: bool, cluster: [u8; 8]) {
-            let preamble = Preamble { oldest, newest, password, cluster };
+            let preamble = Preamble { oldest, newest, password, is_applicant: !password, cluster };
             let bytes: [u8; PREAMBLE_LEN] = preamble.emit().try_into().unwrap();
             prop_assert_eq!(Preamble::parse(&bytes), Ok(preamble));
         }

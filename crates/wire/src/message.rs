@@ -9,6 +9,7 @@
 //!  probe      | 5 | flags  | size (2) | number (4)                                | zeroes    |
 //!  super-frame| 6 | hops   | network (3) | source peer (6) | destination peer (6) | size (2) | frame ... |
 //!  loss       | 7 |                                                                          |
+//!  tunnelled  | 8 | u hops | network (3) | source peer (6) | destination peer (6) | sealed frame ... |
 //! ```
 //!
 //! `hops` is how many more times the frame may be forwarded; the bit `u` above it says that the frame's
@@ -53,6 +54,7 @@ const FRAGMENT: u8 = 4;
 const PROBE: u8 = 5;
 const SUPER_FRAME: u8 = 6;
 const LOSS: u8 = 7;
+const TUNNELLED: u8 = 8;
 /// A message that says [`Message::Loss`].
 pub const LOSS_MESSAGE: [u8; 1] = [LOSS];
 const FLAG_REPLY: u8 = 1;
@@ -68,6 +70,8 @@ pub enum Message<'a> {
     Unicast(UnicastHeader, &'a [u8]),
     /// A super-frame for the containers of one peer, and the payload of each frame that it stands for.
     SuperFrame(UnicastHeader, u16, &'a [u8]),
+    /// A frame for the containers of one peer, sealed once more so that only that peer can open it.
+    Tunnelled(UnicastHeader, &'a [u8]),
     /// A frame for everybody.
     Flood(FloodHeader, &'a [u8]),
     /// Is this path alive?
@@ -137,6 +141,13 @@ impl UnicastHeader {
         out[..UNICAST_LEN].copy_from_slice(&self.emit());
         out[0] = SUPER_FRAME;
         out[UNICAST_LEN..].copy_from_slice(&size.to_be_bytes());
+        out
+    }
+
+    /// The header's bytes for a frame that is sealed for its destination; that follows.
+    pub fn emit_tunnelled(self) -> [u8; UNICAST_LEN] {
+        let mut out = self.emit();
+        out[0] = TUNNELLED;
         out
     }
 
@@ -227,6 +238,7 @@ impl<'a> Message<'a> {
         let mut r = Reader::new(bytes);
         match r.u8("message kind")? {
             UNICAST => Ok(Self::Unicast(unicast_header(&mut r)?, r.rest())),
+            TUNNELLED => Ok(Self::Tunnelled(unicast_header(&mut r)?, r.rest())),
             SUPER_FRAME => {
                 let (header, size) = (unicast_header(&mut r)?, r.u16("size")?);
                 Ok(Self::SuperFrame(header, size, r.rest()))

@@ -152,6 +152,7 @@ pub(crate) fn info(uid: u64) -> PeerInfo {
         started: 1_700_000_000,
         node: None,
         ranges: Vec::new(),
+        subject: None,
     }
 }
 
@@ -171,7 +172,7 @@ prop_compose! {
     ) -> PeerInfo {
         let ranges = ranges.into_iter().map(|(first, prefix)| DefaultRange { first, prefix }).collect();
         let nickname = Nickname::new(&nickname);
-        PeerInfo { nickname, uid: PeerUid(uid), port, addresses, mtu, version, started, node, ranges }
+        PeerInfo { nickname, uid: PeerUid(uid), port, addresses, mtu, version, started, node, ranges, subject: None }
     }
 }
 
@@ -238,7 +239,8 @@ fn entry() -> impl Strategy<Value = Entry> {
                 Revision {
                     since,
                     manifest: manifest.map(Into::into),
-                    after
+                    after,
+                    signature: None
                 }
             )),
         proptest::collection::btree_set("\\PC{1,9}", 0..4)

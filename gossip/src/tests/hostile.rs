@@ -9,14 +9,14 @@ use crate::run::{Known, Run};
 use crate::store::{MAX_HELD, MAX_KEYS, MAX_RUNS};
 use crate::{Change, Entry};
 
-fn run(n: u16, generation: u64) -> Run {
+pub(super) fn run(n: u16, generation: u64) -> Run {
     Run {
         name: name(n),
         generation,
     }
 }
 
-fn known(version: u64) -> Known {
+pub(super) fn known(version: u64) -> Known {
     Known {
         version,
         collected: 0,

@@ -21,16 +21,17 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use snow::HandshakeState;
 use thiserror::Error;
+use weft_trust::InvitationId;
 use weft_wire::Malformed;
 use weft_wire::codec::{Reader, Writer};
-use weft_wire::control::{Control, MAX_CONTROL, PREAMBLE_LEN, Refusal, RefusalReason};
+use weft_wire::control::{Control, MAX_CONTROL, PREAMBLE_LEN, Preamble, Refusal, RefusalReason};
 use weft_wire::handover::Bytes;
 use zeroize::Zeroizing;
 
 use cipher_state::CipherState;
 use crypto::TAG_LEN;
 use framing::{Chunk, ChunkError, Inbox, MAX_CHUNK};
-pub(crate) use handshake::{Credentials, PreambleError, Side};
+pub(crate) use handshake::{Credentials, Joining, PreambleError, Side};
 
 /// Names one control connection, from the dial or the accept to its end; never used twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -53,6 +54,8 @@ pub(crate) struct Channel {
     assembly: Vec<u8>,
     /// How many sealed pieces were opened.
     opened: u64,
+    /// The invitation whose key the other side knows in place of the network's.
+    invitation: Option<InvitationId>,
 }
 
 enum Stage {
@@ -143,7 +146,9 @@ pub(crate) enum ChannelError {
     #[error(transparent)]
     Chunk(#[from] ChunkError),
     /// The third handshake message does not open.
-    #[error("the two passwords differ; both ends need the same --password")]
+    #[error(
+        "the two passwords differ; both ends need the same --password, or the new host a line from `weft invite`"
+    )]
     WrongPassword,
     #[error("the handshake failed: {0}")]
     Handshake(snow::Error),
@@ -199,6 +204,7 @@ impl Channel {
             output,
             assembly: Vec::new(),
             opened: 0,
+            invitation: None,
         }
     }
 
@@ -272,6 +278,11 @@ impl Channel {
         self.opened
     }
 
+    /// The invitation that the other side has named, if it is an applicant.
+    pub(crate) fn invitation(&self) -> Option<InvitationId> {
+        self.invitation
+    }
+
     /// The state of a channel that is past its handshake. Only one of the two may send afterwards.
     pub(crate) fn hand_over(&self) -> Option<HandedChannel> {
         let Stage::Sealed {
@@ -303,6 +314,7 @@ impl Channel {
             output: Vec::new(),
             assembly: handed.assembly.0.to_vec(),
             opened: 0,
+            invitation: None,
         })
     }
 
@@ -325,6 +337,7 @@ impl Channel {
         if self.side == Side::Initiator {
             write_handshake(&mut noise, &[], &mut self.output)?;
         }
+        self.invitation = handshake::invitation_of(Preamble::parse(&theirs)?);
         let begun = Begun {
             credentials: credentials.clone(),
             seed: seed.clone(),
@@ -618,8 +631,8 @@ mod tests {
     fn a_preamble_changed_on_the_way_breaks_the_handshake() {
         let mut pair = Pair::new(None, None);
         let (mut from_a, from_b) = (pair.a.take_output(), pair.b.take_output());
-        // The reserved byte means nothing to the reader, but it is in the prologue.
-        from_a[7] ^= 1;
+        // A reserved flag means nothing to the reader, but it is in the prologue.
+        from_a[7] ^= 0x80;
         pair.a.push(&from_b).unwrap();
         pair.b.push(&from_a).unwrap();
         assert_eq!((pair.a.step(), pair.b.step()), (Ok(None), Ok(None)));
@@ -797,6 +810,7 @@ mod tests {
             psks: psks.collect(),
             cluster: cluster.to_owned(),
             ciphers: vec![1, 2, u8::try_from(n).unwrap()],
+            joining: Joining::No,
         };
         let seed = [u8::try_from(n).unwrap(); 32];
         Channel::new(side, Arc::new(credentials), seed, attempt)

@@ -19,3 +19,4 @@ pub mod offload;
 pub mod pieces;
 pub mod session;
 pub mod switch;
+pub mod tunnels;

@@ -78,13 +78,18 @@ pub fn decide_captured(frame: &Frame<'_>, network: Network, view: &View<'_>) -> 
 
 /// Decides on a frame that came with this header.
 pub fn decide_unicast(header: &UnicastHeader, frame: &Frame<'_>, view: &View<'_>) -> Received {
-    if header.source == view.us {
-        return Received::Drop(DropReason::Looped);
+    match (decide_route(header, view.us), may_cross(frame, view)) {
+        (Received::Drop(DropReason::Looped), _) => Received::Drop(DropReason::Looped),
+        (_, Err(reason)) => Received::Drop(reason),
+        (decision, Ok(())) => decision,
     }
-    if let Err(reason) = may_cross(frame, view) {
-        return Received::Drop(reason);
-    }
-    if header.destination == view.us {
+}
+
+/// Decides by the header alone, which is all that a relay sees of a frame in a tunnel.
+pub fn decide_route(header: &UnicastHeader, us: PeerName) -> Received {
+    if header.source == us {
+        Received::Drop(DropReason::Looped)
+    } else if header.destination == us {
         Received::Deliver
     } else if header.hops == 0 {
         Received::Drop(DropReason::HopLimit)

@@ -14,6 +14,7 @@ use std::cmp::min_by_key;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use weft_trust::Certificate;
 use weft_wire::control::{Hello, Suite};
 use weft_wire::{Nickname, PeerName};
 
@@ -38,6 +39,10 @@ pub(crate) struct Link {
     pub(crate) ciphers: Vec<Suite>,
     /// Whether the other side reassembles fragmented packets.
     pub(crate) joins: bool,
+    /// Whether it reads introductions.
+    pub(crate) reads_introductions: bool,
+    /// The certificate in its own, not checked yet.
+    pub(crate) certificate: Option<Box<Certificate>>,
     /// We have sent our `Hello`.
     pub(crate) greeted: bool,
     /// Who the other side is; from then on it is not `Greeting`.
@@ -122,6 +127,8 @@ impl Link {
             key: None,
             ciphers: Vec::new(),
             joins: false,
+            reads_introductions: false,
+            certificate: None,
             greeted: false,
             hello: None,
             stage: Stage::Greeting {

@@ -50,6 +50,7 @@ impl Router {
         if hello.port == 0 {
             return self.not_due(conn, "hello without a port", now);
         }
+        self.adopt_from_hello(conn, &hello, now);
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
@@ -143,6 +144,7 @@ impl Router {
         }
         if let Err(refusal) = self
             .check_us(&key, hello)
+            .and_then(|()| self.check_certificate(link))
             .and_then(|()| self.check_relayed(conn, &key, hello))
             .and_then(|()| self.check_pools(hello))
             .and_then(|()| self.cipher(conn, hello).map(drop))

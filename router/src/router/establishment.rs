@@ -42,7 +42,9 @@ impl Router {
             {
                 self.not_due(conn, name_of(&message), now);
             }
-            Control::Hello(_) => self.not_due(conn, name_of(&message), now),
+            Control::Hello(_) | Control::Introduction(_) | Control::Join(_) => {
+                self.not_due(conn, name_of(&message), now);
+            }
             Control::Refusal(refusal) => self.end(conn, End::Refused(refusal), now),
             Control::Heartbeat => {}
             Control::Key(key) => self.take_key(conn, key, now),

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
+use weft_trust::Certificate;
 use weft_wire::PeerName;
 use weft_wire::control::Control;
 use weft_wire::handover::{Bytes, Moment};
@@ -22,7 +23,7 @@ use crate::neighbours::link::{Link, Origin, Stage, Up};
 use crate::neighbours::relayed::Relay;
 use crate::probes::liveness::{HandedLiveness, Liveness};
 use crate::probes::path_mtu::PathMtu;
-use crate::{ConnId, Event, Target};
+use crate::{ConnId, Event, Identity, Target};
 
 /// A [`Router`] in a handover. It holds keys.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -37,6 +38,9 @@ pub struct HandedRouter {
     /// Those that end with the predecessor. The data plane may have keys for them.
     #[serde(default)]
     ended: Vec<ConnId>,
+    /// The secret of the tunnels that nothing was sent with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    relay_key: Option<Bytes>,
 }
 
 /// Which network a router is in.
@@ -67,6 +71,9 @@ struct Connection {
     /// The neighbour's static key, and its `Hello` as on the wire.
     key: Bytes,
     hello: Bytes,
+    /// In a network with certificates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    certificate: Option<Certificate>,
     joins: bool,
     is_trusted: bool,
     keys: Keys<Moment>,
@@ -106,6 +113,10 @@ impl Router {
             membership: self.membership(),
             epoch: Moment::of(self.epoch, now),
             last_conn: self.conns.last,
+            relay_key: self
+                .tunnels()
+                .unused_key()
+                .map(|key| key.secret().as_slice().into()),
             ended: all
                 .filter(|conn| connections.iter().all(|one| one.conn != *conn))
                 .collect(),
@@ -127,6 +138,15 @@ impl Router {
             self.targets.leads_to(&target, peer);
         }
         let is_same_network = handed.membership == self.membership();
+        if let Some(secret) = handed
+            .relay_key
+            .and_then(|key| key.key())
+            .filter(|_| is_same_network)
+        {
+            self.trust
+                .tunnels
+                .add_key(Identity::from_secret(secret.into()));
+        }
         let may_go_on = is_same_network && handed.terms == self.terms();
         self.events.extend(
             handed
@@ -195,6 +215,11 @@ impl Router {
             relay: self.conns.relays.name(conn),
             channel: link.channel.hand_over()?,
             key: link.key?.into(),
+            certificate: link
+                .certificate
+                .as_deref()
+                .or(self.certificates().get(&hello.name))
+                .cloned(),
             joins: link.joins,
             is_trusted: self.config.trusts(link.remote.ip()),
             keys: up.keys.by_clock(|at| Moment::of(at, now)),
@@ -237,6 +262,8 @@ impl Router {
         let mut link = Link::new(side, handed.remote, handed.origin, channel, now);
         (link.key, link.hello) = (Some(handed.key.key()?), Some(hello.clone()));
         (link.joins, link.greeted, link.stage) = (handed.joins, true, Stage::Up(Box::new(up)));
+        link.reads_introductions = handed.certificate.is_some();
+        link.certificate = handed.certificate.map(Box::new);
         self.conns.links.insert(conn, link);
         self.conns.peers.insert(peer, conn);
         if let Some(relay) = handed.relay {

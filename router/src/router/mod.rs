@@ -3,6 +3,7 @@
 //! * `mod.rs`: what the peer calls, the bytes of control connections, and messages to peers further away.
 //! * `outbound.rs`: connections that we dial.
 //! * `admission.rs`: who may be a peer's connection; refusals, clones, duplicates.
+//! * `introduction.rs`, `trust.rs`: the network's settings, certificates and applicants.
 //! * `connection_budget.rs`: who is worth a connection when there are too many for all.
 //! * `establishment.rs`: a connection that is up: keys, heartbeats, readiness, time.
 //! * `teardown.rs`: how a connection ends, and who is notified.
@@ -25,6 +26,7 @@ mod datapaths;
 mod establishment;
 mod event_queue;
 mod handover;
+mod introduction;
 mod outbound;
 mod relayed_control;
 mod report;
@@ -32,6 +34,7 @@ mod revocation;
 mod teardown;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -46,8 +49,8 @@ use weft_wire::control::{Control, MAX_CONTROL, Refusal, RefusalReason, Routed};
 use weft_wire::message::{HOP_LIMIT, Heartbeat, Probe};
 use zeroize::Zeroizing;
 
-use crate::ciphers::{emit, joins, parse};
-use crate::control::{Channel, Credentials, Side, Step};
+use crate::ciphers::{emit, joins, parse, reads_introductions};
+use crate::control::{Channel, Credentials, Joining, Side, Step};
 use crate::dialling::discovery::Discovery;
 use crate::dialling::failures::Failures;
 use crate::dialling::targets::Targets;
@@ -65,6 +68,7 @@ use event_queue::EventQueue;
 use teardown::End;
 
 pub use handover::HandedRouter;
+pub use introduction::NetworkSettings;
 pub use outbound::PeerInfo;
 
 /// The control side of one peer.
@@ -72,6 +76,8 @@ pub use outbound::PeerInfo;
 pub struct Router {
     config: Config,
     credentials: Arc<Credentials>,
+    settings: NetworkSettings,
+    trust: trust::Trust,
     rng: ChaCha20Rng,
     /// When we started; heartbeat stamps count from it.
     epoch: Instant,
@@ -125,24 +131,22 @@ struct Lingering {
     place: Option<IpAddr>,
 }
 
-/// Our handshake credentials for these passwords.
-fn credentials(config: &Config, psks: Vec<Psk>) -> Credentials {
-    Credentials {
-        identity: config.identity.clone(),
-        psks,
-        cluster: config.cluster.clone(),
-        ciphers: emit(&config.ciphers),
-    }
-}
-
 impl Router {
     /// A router without connections. `seed` is the source of all its keys: fresh from the system,
     /// and never used again.
     pub fn new(config: Config, seed: [u8; 32], now: Instant) -> Self {
-        let credentials = credentials(&config, config.psks.clone());
+        let credentials = Credentials {
+            identity: config.identity.clone(),
+            psks: config.psks.clone(),
+            cluster: config.cluster.clone(),
+            ciphers: emit(&config.ciphers),
+            joining: Joining::No,
+        };
         let seed = Zeroizing::new(seed);
         Self {
             credentials: Arc::new(credentials),
+            settings: NetworkSettings::default(),
+            trust: trust::Trust::default(),
             rng: ChaCha20Rng::from_seed(*seed),
             epoch: now,
             conns: Conns::default(),
@@ -167,7 +171,7 @@ impl Router {
 
     /// Sets the accepted passwords; existing connections stay.
     pub fn set_passwords(&mut self, psks: Vec<Psk>) {
-        self.credentials = Arc::new(credentials(&self.config, psks));
+        Arc::make_mut(&mut self.credentials).psks = psks;
     }
 
     /// Mixes fresh randomness into the source of all future keys. To be called often: a virtual machine restored
@@ -347,6 +351,7 @@ impl Router {
         }
         self.failures.handle_timeout(now);
         self.datapath_timeout(now);
+        self.trust_timeout(now);
         if self.mesh.handle_timeout(now) {
             self.events.push_back(Event::RoutesChanged);
         }
@@ -380,6 +385,7 @@ impl Router {
             timer(self.failures.poll_timeout(), "failures"),
             timer(self.mesh.poll_timeout(), "routes"),
             timer(datapaths.min(), "fast datapath"),
+            timer(self.trust.poll_timeout(), "relay key"),
             timer(self.ours_until, "own addresses"),
         ]
         .into_iter()
@@ -491,6 +497,7 @@ impl Router {
             return;
         };
         let greeting = matches!(link.stage, Stage::Greeting { .. });
+        let invitation = link.channel.invitation();
         match step {
             Step::Secured { key, ciphers } => {
                 link.key = Some(key);
@@ -499,18 +506,31 @@ impl Router {
                 }
                 link.ciphers = parse(&ciphers);
                 link.joins = joins(&ciphers);
+                link.reads_introductions = reads_introductions(&ciphers);
+                let side = link.side;
+                if link.reads_introductions && invitation.is_none() {
+                    self.introduce(conn, now);
+                }
                 // The accepting side answers when it has decided, so that nobody is connected at
                 // one end and refused at the other.
-                if link.side == Side::Initiator {
+                if side == Side::Initiator {
                     self.greet(conn, now);
                 }
             }
             Step::Refused(refusal) | Step::Message(Control::Refusal(refusal)) => {
                 self.end(conn, End::Refused(refusal), now);
             }
-            Step::Message(Control::Hello(hello)) if greeting => self.meet(conn, hello, now),
-            Step::Message(message) if greeting => self.not_due(conn, name_of(&message), now),
-            Step::Message(message) => self.take_message(conn, message, now),
+            Step::Message(message) => match (message, invitation) {
+                (message, Some(invitation)) => {
+                    self.take_application(conn, invitation, message, now)
+                }
+                (Control::Introduction(it), None) if greeting => {
+                    self.take_introduction(conn, it, now)
+                }
+                (Control::Hello(hello), None) if greeting => self.meet(conn, hello, now),
+                (message, None) if greeting => self.not_due(conn, name_of(&message), now),
+                (message, None) => self.take_message(conn, message, now),
+            },
         }
     }
 
@@ -582,7 +602,7 @@ impl Router {
             source: self.config.name,
             destination: to,
             hops: HOP_LIMIT,
-            body,
+            body: self.sign(to, body),
         });
         self.send_control(conn, &message, now);
         self.finish(now);
@@ -621,8 +641,10 @@ impl Router {
             return;
         }
         if routed.destination == self.config.name {
-            let (from, body) = (routed.source, routed.body);
-            return self.events.push_back(Event::Message { from, body });
+            let (from, body) = (routed.source, self.authenticate(routed, is_direct));
+            return self
+                .events
+                .extend(body.map(|body| Event::Message { from, body }));
         }
         // Looped, expired and unroutable messages are dropped: a sender that waits for a reply
         // needs a deadline anyway.
@@ -687,6 +709,8 @@ fn name_of(message: &Control) -> &'static str {
         Control::Routed(_) => "routed message",
         Control::FastDatapath(_) => "word about the fast datapath",
         Control::Relayed(_) => "relayed piece",
+        Control::Introduction(_) => "introduction",
+        Control::Join(_) => "application",
     }
 }
 
@@ -705,4 +729,4 @@ pub enum SendError {
 }
 
 /// The longest control message, less the fields of a routed message.
-const MAX_BODY: usize = MAX_CONTROL - 14;
+const MAX_BODY: usize = MAX_CONTROL - 14 - trust::SIGNED_LEN;

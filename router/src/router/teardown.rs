@@ -346,6 +346,8 @@ fn is_harmless(reason: RefusalReason) -> bool {
         | RefusalReason::Throttled
         | RefusalReason::NoHeartbeat
         | RefusalReason::Stopping
+        | RefusalReason::Certificate
+        | RefusalReason::Invitation
         | RefusalReason::Protocol => false,
     }
 }

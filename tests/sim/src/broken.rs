@@ -6,9 +6,10 @@ use weft_ipam::{Rule, Rules};
 
 use crate::chaos::chaos;
 use crate::decisions::decisions;
-use crate::operations::{objects, revocation, rotation};
+use crate::operations::{conversion, objects, revocation, rotation};
 use crate::peer::Settings;
 use crate::reclaim::reclaim;
+use crate::rogue::rogue;
 use crate::world::World;
 
 /// The rule that is switched off.
@@ -55,10 +56,20 @@ pub(crate) enum Broken {
     StaleLabels,
     /// Replies and address messages do not wait for the disk.
     EarlyReplies,
+    /// Any revision of an object counts.
+    UnsignedObjects,
+    /// A signature does not cover the time of a revision.
+    UnsignedTimes,
+    /// Whoever has the key of handshakes becomes a neighbour.
+    NoCertificates,
+    /// Gossip is taken from whoever passes it on.
+    NoSeals,
+    /// A revocation changes nothing.
+    NoRevocations,
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 20] = [
+    pub(crate) const ALL: [Self; 25] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -79,6 +90,11 @@ impl Broken {
         Self::NoRanks,
         Self::StaleLabels,
         Self::EarlyReplies,
+        Self::UnsignedObjects,
+        Self::UnsignedTimes,
+        Self::NoCertificates,
+        Self::NoSeals,
+        Self::NoRevocations,
     ];
 
     /// What the rule is called on the command line.
@@ -105,6 +121,11 @@ impl Broken {
             Self::NoRanks => "ranks",
             Self::StaleLabels => "remote-labels",
             Self::EarlyReplies => "save-first",
+            Self::UnsignedObjects => "signatures",
+            Self::UnsignedTimes => "signed-times",
+            Self::NoCertificates => "certificates",
+            Self::NoSeals => "seals",
+            Self::NoRevocations => "revocations",
         }
     }
 
@@ -134,6 +155,11 @@ impl Broken {
             Self::NoRanks => "a host leaves a gateway to the one before it",
             Self::StaleLabels => "rules follow the labels of other hosts' containers",
             Self::EarlyReplies => "replies and address messages wait for the disk",
+            Self::UnsignedObjects => "only a revision that an admin has signed changes an object",
+            Self::UnsignedTimes => "the signature of a revision covers its time",
+            Self::NoCertificates => "a neighbour needs a certificate that an admin has signed",
+            Self::NoSeals => "a host's entries count only under its seal",
+            Self::NoRevocations => "a revoked host's certificate does not count",
         }
     }
 
@@ -162,6 +188,11 @@ impl Broken {
             Self::NoRanks => &["carries the gateways"],
             Self::StaleLabels => &["wrong verdict"],
             Self::EarlyReplies => &["before its change is on the disk"],
+            Self::UnsignedObjects => &["has taken a forged object"],
+            Self::UnsignedTimes => &["has brought back an old object"],
+            Self::NoCertificates => &["has admitted a stranger"],
+            Self::NoSeals => &["has a name that its host never gave"],
+            Self::NoRevocations => &["still talks to the revoked host"],
         }
     }
 
@@ -169,7 +200,6 @@ impl Broken {
     #[cfg(test)]
     fn likely_story(self) -> u64 {
         match self {
-            Self::Nothing | Self::NoBarrier | Self::LoudConflicts => 0,
             Self::NoDuplicateFilter => 1,
             Self::ForgetfulDisk
             | Self::StickyNames
@@ -185,6 +215,19 @@ impl Broken {
             Self::NoReplayWindow => 5,
             Self::NoTombstones | Self::NoRanks | Self::StaleLabels | Self::EarlyReplies => 7,
             Self::NoDisconnect => 9,
+            _ => 0,
+        }
+    }
+
+    /// The story that shows that it is missing.
+    pub(crate) fn story(self) -> Story {
+        match self {
+            Self::UnsignedObjects
+            | Self::UnsignedTimes
+            | Self::NoCertificates
+            | Self::NoSeals
+            | Self::NoRevocations => rogue,
+            _ => story,
         }
     }
 
@@ -197,6 +240,11 @@ impl Broken {
             Self::NoRanks => Some(weft_peer::Rule::Ranks),
             Self::StaleLabels => Some(weft_peer::Rule::RemoteLabels),
             Self::EarlyReplies => Some(weft_peer::Rule::SaveFirst),
+            Self::UnsignedObjects => Some(weft_peer::Rule::SignedObjects),
+            Self::UnsignedTimes => Some(weft_peer::Rule::SignedTimes),
+            Self::NoCertificates => Some(weft_peer::Rule::Certificates),
+            Self::NoSeals => Some(weft_peer::Rule::Seals),
+            Self::NoRevocations => Some(weft_peer::Rule::Revocations),
             _ => None,
         }
     }
@@ -221,6 +269,12 @@ impl Broken {
 /// Of ten seeds so many tell a narrow story.
 #[cfg(test)]
 const NARROW: u64 = 4;
+
+/// Tells the run of a seed, with a rule switched off or not.
+pub(crate) type Story = fn(u64, Broken) -> World;
+
+/// The stories of networks with certificates, which are asked for by name.
+pub(crate) const NAMED: [(&str, Story); 2] = [("rogue", rogue), ("conversion", conversion)];
 
 /// What a seed stands for: one narrow story, faults of all kinds, or a network that is operated among faults.
 pub(crate) fn story(seed: u64, broken: Broken) -> World {
@@ -307,7 +361,7 @@ fn find_out(broken: Broken, seeds: u64) -> Result<(u64, String), String> {
     let mut order: Vec<u64> = (0..seeds).collect();
     order.sort_by_key(|seed| (seed % 10 != broken.likely_story(), seed % 10 >= NARROW));
     for seed in order {
-        if let Err(why) = crate::seeds::outcome(|| story(seed, broken)) {
+        if let Err(why) = crate::seeds::outcome(|| broken.story()(seed, broken)) {
             let expected = broken.symptoms().iter().any(|words| why.contains(words));
             return match expected {
                 true => Ok((seed, why)),

@@ -12,9 +12,10 @@ use weft_router::frames::flood::DuplicateFilter;
 use weft_router::frames::macs::table::{Location, MacView};
 use weft_router::frames::session::{RecvSession, SendSession};
 use weft_router::frames::switch::{self, Captured, Flooded, Received, View};
+use weft_router::frames::tunnels::{TUNNEL_OVERHEAD, Tunnels};
 use weft_wire::control::Suite;
 use weft_wire::message::{
-    FloodHeader, HOP_LIMIT, Heartbeat, Message, PROBE_LEN, Probe, UnicastHeader,
+    FloodHeader, HOP_LIMIT, Heartbeat, Message, PROBE_LEN, Probe, UNICAST_LEN, UnicastHeader,
 };
 use weft_wire::packet::{HEADER_LEN, Header, OVERHEAD, TAG_LEN};
 use weft_wire::{Frame, MacAddr, Network, PeerName};
@@ -53,6 +54,7 @@ pub(crate) struct Forwarding {
     pub(crate) unsettled: Vec<Addr>,
     macs: MacView,
     next_hops: BTreeMap<PeerName, Egress>,
+    tunnels: Tunnels,
     flood: BTreeMap<PeerName, Vec<Egress>>,
     pub(crate) neighbours: BTreeMap<PeerName, Egress>,
 }
@@ -64,6 +66,7 @@ impl Forwarding {
             unsettled: Vec::new(),
             macs,
             next_hops: BTreeMap::new(),
+            tunnels: Tunnels::default(),
             flood: BTreeMap::new(),
             neighbours: BTreeMap::new(),
         }
@@ -111,6 +114,7 @@ impl World {
             unsettled: unsettled.collect(),
             macs: up.mesh().macs().table().view(),
             next_hops: next_hops.collect(),
+            tunnels: up.router().tunnels().clone(),
             flood: flood.collect(),
             neighbours,
         };
@@ -135,7 +139,7 @@ impl World {
                     destination,
                 };
                 self.input(n, Input::Demand(destination));
-                self.forward(n, header, bytes)
+                self.originate(n, header, bytes)
             }
             Captured::Flood => {
                 let header = FloodHeader {
@@ -196,7 +200,12 @@ impl World {
             }
             Message::Unicast(header, bytes) => {
                 accepts?;
+                up.forwarding.tunnels.check_bare(&header, peer)?;
                 self.unicast(n, header, bytes)
+            }
+            Message::Tunnelled(header, sealed) => {
+                accepts?;
+                self.tunnelled(n, header, sealed)
             }
             Message::Flood(header, bytes) => {
                 accepts?;
@@ -230,20 +239,84 @@ impl World {
         match switch::decide_unicast(&header, &frame, &forwarding.view(us)) {
             Received::Drop(reason) => return Err(reason),
             Received::Deliver => self.inject(n, bytes, header.source),
-            Received::Relay => {
-                let hops = header.hops.saturating_sub(1);
-                self.model.relayed += 1;
-                return self.forward(n, UnicastHeader { hops, ..header }, bytes);
-            }
+            Received::Relay => return self.relay(n, header, UnicastHeader::emit, bytes),
         }
         Ok(())
     }
 
-    fn forward(&mut self, n: usize, header: UnicastHeader, frame: &[u8]) -> Result<(), DropReason> {
-        let next_hops = &self.peers[n].up().forwarding.next_hops;
-        let egress = next_hops.get(&header.destination).cloned();
+    fn tunnelled(
+        &mut self,
+        n: usize,
+        header: UnicastHeader,
+        sealed: &[u8],
+    ) -> Result<(), DropReason> {
+        match switch::decide_route(&header, self.peers[n].name) {
+            Received::Drop(reason) => Err(reason),
+            Received::Relay => self.relay(n, header, UnicastHeader::emit_tunnelled, sealed),
+            Received::Deliver => {
+                let mut sealed = sealed.to_vec();
+                let frame = self.peers[n]
+                    .up()
+                    .forwarding
+                    .tunnels
+                    .open(&header, &mut sealed)?;
+                self.sight("frames through tunnels");
+                self.unicast(n, header, frame)
+            }
+        }
+    }
+
+    fn originate(
+        &mut self,
+        n: usize,
+        header: UnicastHeader,
+        frame: &[u8],
+    ) -> Result<(), DropReason> {
+        let (forwarding, to) = (&self.peers[n].up().forwarding, header.destination);
+        let is_relayed = forwarding
+            .next_hops
+            .get(&to)
+            .is_some_and(|next| next.peer != to);
+        let sealer = if is_relayed {
+            forwarding.tunnels.sealer(to)?
+        } else {
+            None
+        };
+        let Some(sealer) = sealer else {
+            return self.forward(n, to, &header.emit(), frame);
+        };
+        let mut sealed = vec![0; frame.len() + TUNNEL_OVERHEAD];
+        sealer.seal(&header, &mut sealed, |room| room.copy_from_slice(frame));
+        self.forward(n, to, &header.emit_tunnelled(), &sealed)
+    }
+
+    fn relay(
+        &mut self,
+        n: usize,
+        header: UnicastHeader,
+        emit: fn(UnicastHeader) -> [u8; UNICAST_LEN],
+        rest: &[u8],
+    ) -> Result<(), DropReason> {
+        let hops = header.hops.saturating_sub(1);
+        self.model.relayed += 1;
+        self.forward(
+            n,
+            header.destination,
+            &emit(UnicastHeader { hops, ..header }),
+            rest,
+        )
+    }
+
+    fn forward(
+        &mut self,
+        n: usize,
+        to: PeerName,
+        header: &[u8],
+        rest: &[u8],
+    ) -> Result<(), DropReason> {
+        let egress = self.peers[n].up().forwarding.next_hops.get(&to).cloned();
         let egress = egress.ok_or(DropReason::NoRoute)?;
-        self.seal(n, &egress.session, egress.remote, &header.emit(), frame);
+        self.seal(n, &egress.session, egress.remote, header, rest);
         Ok(())
     }
 

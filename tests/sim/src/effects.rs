@@ -48,9 +48,8 @@ impl World {
             return;
         };
         up.writer.end_round();
-        assert_eq!(
-            up.troubles(),
-            0,
+        assert!(
+            up.troubles() == 0 || self.model.rogue.is_some(),
             "n{n} has logged trouble with what peers send"
         );
         let sent = up.mesh().gossip_counters().bytes;

@@ -8,8 +8,8 @@
 //! * The hosts: `world` has the time and all that is on its way, `peer` one host, and `effects` what its peer wants of it.
 //!   `underlay`, `dataplane`, `disk`, `kernel` and `clock` carry that out, and `commands` is the operator.
 //! * The checks: `model` has what must be true at any moment, and `settled` what must be true once all is quiet.
-//!   `objects`, `policies` and `passwords` each have what an operator does to these, and what must come of it.
-//! * The stories that a seed tells: `chaos`, `reclaim`, `decisions` and `operations`. `broken` tells them with a rule
+//!   `objects`, `policies`, `passwords` and `certificates` each have what an operator does to these, and what must come of it.
+//! * The stories that a seed tells: `chaos`, `reclaim`, `decisions`, `operations` and `rogue`. `broken` tells them with a rule
 //!   switched off, and `seeds` counts what came of many.
 //! * Single stories, as tests: `scenarios`, `sparse`, `liveness`, `clones` and `pools`.
 //!
@@ -26,6 +26,7 @@
 )]
 
 mod broken;
+mod certificates;
 mod chaos;
 mod clock;
 #[cfg(test)]
@@ -51,6 +52,7 @@ mod policies;
 mod pools;
 mod program;
 mod reclaim;
+mod rogue;
 mod scale;
 #[cfg(test)]
 mod scenarios;

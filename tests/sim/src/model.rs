@@ -18,6 +18,7 @@ use weft_wire::{Frame, MacAddr};
 use crate::objects::Change;
 use crate::passwords::Keyring;
 use crate::policies::Interface;
+use crate::rogue::Rogue;
 use crate::world::World;
 
 #[derive(Default)]
@@ -28,6 +29,7 @@ pub(crate) struct Model {
     /// The commands that apply or remove objects, in order.
     pub(crate) changes: Vec<Change>,
     pub(crate) keyring: Keyring,
+    pub(crate) rogue: Option<Rogue>,
     /// Containers that ended.
     pub(crate) gone: BTreeSet<usize>,
     /// Addresses in use: answered, not freed, not lost to another peer.

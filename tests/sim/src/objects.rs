@@ -17,6 +17,7 @@ use weft_wire::PeerName;
 use crate::broken::Broken;
 use crate::commands::Request;
 use crate::disk::Disk;
+use crate::peer::Up;
 use crate::policies::PolicyModel;
 use crate::world::World;
 
@@ -125,6 +126,17 @@ fn change_in(manifest: &str) -> usize {
     mark.parse::<usize>().unwrap() - FIRST_MARK
 }
 
+fn is_operated(kind: Kind) -> bool {
+    matches!(kind, Kind::Policy | Kind::Gateway | Kind::Service)
+}
+
+impl Up {
+    /// The revisions of policies, gateways and services.
+    pub(crate) fn operated(&self) -> impl Iterator<Item = (Kind, &String, &Revision)> {
+        self.revisions().filter(|(kind, ..)| is_operated(*kind))
+    }
+}
+
 /// What the operator does.
 impl World {
     /// Applies or removes some object on a host.
@@ -148,7 +160,7 @@ impl World {
                         .collect(),
                 ))
             }
-            Kind::Service => Some(Manifest::Service),
+            _ => Some(Manifest::Service),
         };
         self.submit(n, kind, id, manifest);
     }
@@ -174,7 +186,7 @@ impl World {
             manifest,
             author: self.peers[n].name,
             outcome: Outcome::Unknown,
-            is_foreign: self.model.keyring.is_shut_out(n),
+            is_foreign: self.model.keyring.is_shut_out(n) || self.is_dishonest(n),
         };
         let number = self.model.changes.len();
         let call = change.call(number);
@@ -210,7 +222,7 @@ impl World {
     }
 
     fn some_object(&mut self, n: usize) -> Option<usize> {
-        let revisions = self.peers[n].up.as_ref()?.revisions();
+        let revisions = self.peers[n].up.as_ref()?.operated();
         let all: Vec<_> = revisions
             .filter_map(|(.., revision)| change_of(revision))
             .collect();
@@ -237,14 +249,14 @@ impl World {
 /// The checks.
 impl World {
     fn revision(&self, n: usize, kind: Kind, id: &str) -> Option<&Revision> {
-        let mut all = self.peers[n].up().revisions();
+        let mut all = self.peers[n].up().operated();
         all.find(|(of, name, _)| *of == kind && *name == id)
             .map(|(.., revision)| revision)
     }
 
     /// The manifests in force on a peer, each with its object's id.
     fn manifests(&self, n: usize) -> impl Iterator<Item = (&String, &Manifest)> {
-        let revisions = self.peers[n].up().revisions();
+        let revisions = self.peers[n].up().operated();
         revisions.filter_map(|(_, id, revision)| {
             Some((
                 id,
@@ -268,7 +280,11 @@ impl World {
         let Some(up) = &self.peers[n].up else {
             return;
         };
-        for (kind, id, revision) in up.revisions() {
+        if self.is_dishonest(n) {
+            return;
+        }
+        self.check_honest(n);
+        for (kind, id, revision) in up.operated() {
             self.model.checked(1);
             assert!(
                 self.origins(kind, id, revision)
@@ -315,7 +331,7 @@ impl World {
 
     pub(crate) fn lacks_revisions(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
         let held = |n: usize| -> Vec<_> {
-            let revisions = self.peers[n].up().revisions();
+            let revisions = self.peers[n].up().operated();
             revisions
                 .map(|(kind, id, revision)| (kind, id, revision.since, change_of(revision)))
                 .collect()
@@ -332,6 +348,7 @@ impl World {
             .sections
             .objects
             .iter()
+            .filter(|(kind, _)| is_operated(**kind))
             .flat_map(|(kind, all)| {
                 let objects = all.iter().filter(|(_, saved)| saved.manifest.is_some());
                 objects.map(|(id, saved)| (*kind, id, saved.since))
@@ -345,8 +362,13 @@ impl World {
             .disk
             .history
             .changes
-            .values()
-            .flat_map(|all| all.values());
+            .iter()
+            .filter(|(label, _)| {
+                Kind::ALL
+                    .into_iter()
+                    .any(|kind| kind.label() == *label && is_operated(kind))
+            })
+            .flat_map(|(_, all)| all.values());
         let mut own = history.filter_map(|saved| {
             Some(&self.model.changes[change_in(&saved.manifest.as_ref()?.to_string())])
         });
@@ -357,7 +379,7 @@ impl World {
         }
         let mut revisions = self.peers[a]
             .up()
-            .revisions()
+            .operated()
             .filter(|_| !self.model.keyring.is_shut_out(a));
         if let Some(foreign) = revisions.find(|(kind, id, revision)| {
             self.origins(*kind, id, revision)

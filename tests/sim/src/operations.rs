@@ -1,5 +1,5 @@
 //! Stories of a network that is operated while things go wrong: objects and labels change, passwords are rotated and hosts
-//! revoked, among partitions, crashes, bad disks and wrong clocks. Now and then all falls quiet, and is checked.
+//! revoked or given certificates, among partitions, crashes, bad disks and wrong clocks. Now and then all falls quiet, and is checked.
 
 use crate::broken::Broken;
 use crate::chaos::{fail, partition};
@@ -56,6 +56,40 @@ pub(crate) fn revocation(seed: u64, broken: Broken) -> World {
         revoke_somebody(&mut world);
     }
     end(world)
+}
+
+/// The network gets certificates while things go wrong, perhaps on two hosts at once.
+pub(crate) fn conversion(seed: u64, broken: Broken) -> World {
+    let mut world = network(seed, broken, true);
+    world.story = Some("conversion");
+    let operate = |world: &mut World, n| {
+        if world.chance(700) {
+            world.change_object(n)
+        } else {
+            world.relabel(n)
+        }
+    };
+    eventful(&mut world, 5, operate);
+    world.net.heal();
+    calm(&mut world);
+    world.wear_hosts();
+    for _ in 0..1 + world.random(2) {
+        let n = world.pick(world.peers.len());
+        world.convert(n);
+    }
+    eventful(&mut world, 10, operate);
+    world.net.heal();
+    world.mend_hosts();
+    world.finish_conversion();
+    calm(&mut world);
+    world.make_admins();
+    eventful(&mut world, 10, operate);
+    let mut world = end(world);
+    // So that frames are relayed.
+    world.net.cut.extend([(0, 1), (1, 0)]);
+    world.run_secs(40);
+    world.exchange_frames();
+    world
 }
 
 fn revoke_somebody(world: &mut World) {

@@ -279,7 +279,8 @@ impl World {
 
     pub(crate) fn lacks_passwords(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
         let (all, first) = (&self.model.keyring.passwords, *group.first()?);
-        all.first()?;
+        all.first()
+            .filter(|_| !self.peers[a].up().requires_certificates())?;
         let (ours, theirs) = (self.accepted(a), self.accepted(first));
         if ours.is_empty() || ours != theirs {
             return Some(format!(

@@ -1,6 +1,6 @@
 //! One peer: what it is told, what it has on its disk, and while it runs, its machines.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use weft_wire::packet::ReceiverIndex;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
 use crate::broken::Broken;
+use crate::certificates::verify_once;
 use crate::clock::Clock;
 use crate::commands::Request;
 use crate::dataplane::{Forwarding, Receiver};
@@ -51,7 +52,7 @@ pub(crate) struct Settings {
 
 pub(crate) struct Peer {
     pub(crate) settings: Settings,
-    identity: Identity,
+    pub(crate) identity: Identity,
     pub(crate) name: PeerName,
     pub(crate) clock: Clock,
     pub(crate) disk: Disk,
@@ -236,6 +237,8 @@ impl Peer {
             }),
             bridge: "weft".to_owned(),
             copied_state: None,
+            untold: BTreeSet::new(),
+            verify: verify_once,
             broken,
         }
     }
@@ -255,6 +258,7 @@ impl World {
         let seeds = [self.seed_bytes(), self.seed_bytes()];
         let (random, flood_start) = (self.rng.next_u64(), self.rng.next_u32());
         let ports = self.model.ports(n);
+        let broken = self.unkept_rule(n);
         let peer = &mut self.peers[n];
         peer.is_dark = false;
         if self.broken == Broken::ForgetfulDisk {
@@ -264,7 +268,7 @@ impl World {
         let sections = Arc::make_mut(&mut disk.sections);
         let is_new = sections.generation == 0;
         let generation = run_number(now.unix_seconds(), random, sections.generation);
-        let config = peer.config(uid, generation, self.broken.of_peer());
+        let config = peer.config(uid, generation, broken);
         let mut disk_failure = None;
         if handover.is_none() {
             (sections.generation, sections.stopped_cleanly) = (generation, false);

@@ -7,22 +7,24 @@ use std::ops::Range;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use crate::broken::Broken;
+use crate::broken::{Broken, NAMED, Story};
 use crate::scale;
 use crate::seeds::{Tally, run_seeds};
 
 const USAGE: &str = "\
-cargo xtask sim [--seeds N] [--from S] [--seed S] [--break RULE]
+cargo xtask sim [--seeds N] [--from S] [--seed S] [--story NAME] [--break RULE]
 
   --seeds N      run the seeds 0 to N-1 (1000 unless told otherwise)
   --from S       begin with this seed instead of 0
   --seed S       run this seed alone, as a failing one says
+  --story NAME   networks with certificates instead: rogue, conversion
   --break RULE   switch a rule off: the runs must fail. RULE is one of
 ";
 
 /// What is to be run.
 struct Options {
     seeds: Range<u64>,
+    story: Option<Story>,
     broken: Broken,
 }
 
@@ -47,8 +49,9 @@ pub fn run() -> ExitCode {
     // What a failing run says is told with its seed.
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
-    let tally = run_seeds(options.seeds.clone(), options.broken);
-    let few = options.seeds.end - options.seeds.start < ALL_KINDS;
+    let story = options.story.unwrap_or(options.broken.story());
+    let tally = run_seeds(story, options.seeds.clone(), options.broken);
+    let few = options.seeds.end - options.seeds.start < ALL_KINDS || options.story.is_some();
     match report(&tally, began.elapsed(), few) {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
@@ -110,6 +113,7 @@ fn measure(peers: usize) -> ExitCode {
 fn parse(args: &[String]) -> Result<Options, String> {
     let mut options = Options {
         seeds: 0..1000,
+        story: None,
         broken: Broken::Nothing,
     };
     let mut args = args.iter();
@@ -127,6 +131,10 @@ fn parse(args: &[String]) -> Result<Options, String> {
                 options.seeds = number()?..number()? + count;
             }
             "--seed" => options.seeds = number()?..number()? + 1,
+            "--story" => {
+                let named = NAMED.into_iter().find(|(name, _)| name == value);
+                options.story = Some(named.ok_or(format!("there is no story {value}"))?.1);
+            }
             "--break" => {
                 let mut rules = Broken::ALL.into_iter();
                 let rule = rules.find(|rule| rule.rule() == value);

@@ -85,9 +85,8 @@ pub(crate) fn measure(peers: usize) -> Row {
     let mut world = World::new(peers as u64);
     world.unchecked = true;
     world.net.weather.delay_ms = 10;
-    for n in 0..peers {
-        let settings = settings(&mut world, n, peers);
-        world.add(settings);
+    for _ in 0..peers {
+        add_peer(&mut world, peers);
         world.run(LAUNCH);
     }
     let launched = world.now;
@@ -206,8 +205,9 @@ fn say(peers: usize, what: &str, began: Instant) {
     );
 }
 
-/// Of peer `n` of so many.
-fn settings(world: &mut World, n: usize, peers: usize) -> Settings {
+/// Starts one more of so many peers. With `WEFT_CERTIFICATES` set, an admin host has admitted it.
+fn add_peer(world: &mut World, peers: usize) {
+    let n = world.peers.len();
     let mut settings = Settings::new(n);
     settings.pools = vec!["10.32.0.0/12".parse().unwrap()];
     settings.conn_limit = conn_limit(peers);
@@ -215,14 +215,22 @@ fn settings(world: &mut World, n: usize, peers: usize) -> Settings {
         let target = world.pick(n);
         settings = settings.to(target);
     }
-    settings
+    world.install(settings);
+    if std::env::var_os("WEFT_CERTIFICATES").is_some() {
+        world.certify(n);
+    }
+    world.boot(n);
 }
 
 /// Runs until something is so; looks every ten milliseconds.
-fn until(world: &mut World, what: &str, is_so: impl Fn(&World) -> bool) {
+pub(crate) fn until(world: &mut World, what: &str, is_so: impl Fn(&World) -> bool) {
     let end = world.now + JOIN_TIMEOUT;
     while !is_so(world) {
-        assert!(world.now < end, "not in five minutes: {what}");
+        assert!(
+            world.now < end,
+            "not in five minutes: {what} {}",
+            world.replay()
+        );
         world.run_ms(10);
     }
 }
@@ -262,8 +270,7 @@ fn new_name(world: &mut World) -> Duration {
 fn new_peer(world: &mut World) -> Duration {
     let began = world.now;
     let n = world.peers.len();
-    let settings = settings(world, n, n);
-    world.add(settings);
+    add_peer(world, n);
     let name = world.peers[n].name;
     until(world, "a peer is known", |world| {
         let others = world.peers.iter().filter(|peer| peer.name != name);

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use weft_router::frames::drop_reason::DropReason;
 
-use crate::broken::{Broken, story};
+use crate::broken::{Broken, Story};
+#[cfg(test)]
+use crate::broken::{NAMED, story};
 use crate::world::World;
 
 /// What many runs came to.
@@ -28,7 +30,7 @@ pub(crate) struct Tally {
 }
 
 /// Runs these seeds on all processors.
-pub(crate) fn run_seeds(seeds: std::ops::Range<u64>, broken: Broken) -> Tally {
+pub(crate) fn run_seeds(story: Story, seeds: std::ops::Range<u64>, broken: Broken) -> Tally {
     let next = AtomicU64::new(seeds.start);
     let tally = Mutex::new(Tally::default());
     std::thread::scope(|scope| {
@@ -163,7 +165,7 @@ const SIGHTS: &[&str] = &[
 #[test]
 fn whatever_happens_all_comes_right_in_the_end() {
     let seeds = number("WEFT_SEEDS").unwrap_or(10);
-    let tally = run_seeds(0..seeds, Broken::Nothing);
+    let tally = run_seeds(story, 0..seeds, Broken::Nothing);
     let lines: Vec<_> = tally
         .failures
         .iter()
@@ -177,6 +179,13 @@ fn whatever_happens_all_comes_right_in_the_end() {
     );
     assert!(tally.checks > 0 && tally.fault_count() > 0);
     assert_eq!(tally.lack().filter(|_| seeds >= 100), None);
+}
+
+#[test]
+fn networks_with_certificates_come_right_too() {
+    for (_, story) in NAMED {
+        assert_eq!(run_seeds(story, 0..6, Broken::Nothing).failures, []);
+    }
 }
 
 #[test]

@@ -51,6 +51,8 @@ pub(crate) struct Underlay {
     /// By the end that writes.
     pub(crate) pipes: BTreeMap<End, Pipe>,
     dialling: BTreeSet<End>,
+    /// What these ends have written to hosts that have no router yet.
+    pub(crate) to_applicants: BTreeMap<End, Vec<u8>>,
     pub(crate) carried: Carried,
 }
 
@@ -188,6 +190,9 @@ impl World {
     }
 
     pub(crate) fn transmit(&mut self, end: End, bytes: Vec<u8>) {
+        if let Some(unread) = self.net.to_applicants.get_mut(&end) {
+            return unread.extend(bytes);
+        }
         let segments = bytes.len().div_ceil(SEGMENT) as u64;
         self.net.carried.messages += 1;
         self.net.carried.bytes += bytes.len() as u64 + segments * (TCP_HEADERS + ACK);

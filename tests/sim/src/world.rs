@@ -26,6 +26,8 @@ pub(crate) struct World {
     seed: u64,
     /// Whether it is one of the stories that a seed alone tells.
     pub(crate) is_story: bool,
+    /// Its name, if the seed does not choose it.
+    pub(crate) story: Option<&'static str>,
     pub(crate) now: Instant,
     pub(crate) start: Instant,
     pub(crate) rng: ChaCha20Rng,
@@ -97,6 +99,7 @@ impl World {
         Self {
             seed,
             is_story: false,
+            story: None,
             now,
             start: now,
             rng: ChaCha20Rng::seed_from_u64(seed),
@@ -135,13 +138,19 @@ impl World {
     }
 
     pub(crate) fn add(&mut self, settings: Settings) -> usize {
+        let n = self.install(settings);
+        self.boot(n);
+        n
+    }
+
+    /// A host that does not run yet.
+    pub(crate) fn install(&mut self, settings: Settings) -> usize {
         let n = self.peers.len();
         self.peers.push(Peer::new(settings, &mut self.rng));
         if self.wrong_clocks {
             self.fault("wrong clock");
             self.peers[n].clock = self.wrong_clock();
         }
-        self.boot(n);
         n
     }
 
@@ -402,13 +411,18 @@ impl World {
     pub(crate) fn replay(&self) -> String {
         let after = self.now - self.start;
         let seed = self.seed;
-        match (self.is_story, self.broken) {
-            (false, _) => format!("after {after:?}, seed {seed}"),
-            (true, Broken::Nothing) => format!("after {after:?}; cargo xtask sim --seed {seed}"),
-            (true, broken) => {
-                let rule = broken.rule();
-                format!("after {after:?}; cargo xtask sim --seed {seed} --break {rule}")
-            }
+        if !self.is_story {
+            return format!("after {after:?}, seed {seed}");
         }
+        let story = self
+            .story
+            .map(|name| format!(" --story {name}"))
+            .unwrap_or_default();
+        let rule =
+            (self.broken != Broken::Nothing).then(|| format!(" --break {}", self.broken.rule()));
+        format!(
+            "after {after:?}; cargo xtask sim --seed {seed}{story}{}",
+            rule.unwrap_or_default()
+        )
     }
 }

@@ -98,17 +98,16 @@ fn words(report: &Report) -> Vec<String> {
 
 /// The command with which another host joins.
 fn invitation(router: &Router) -> String {
+    if router.certificates || router.encryption == Encryption::Open {
+        return "`weft invite` prints the line that adds a host".to_owned();
+    }
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname")
         .map_or_else(|_| router.nickname.clone(), |name| name.trim().to_owned());
     let port = match router.port {
         weft_api::types::DEFAULT_PORT => String::new(),
         port => format!(":{port}"),
     };
-    let with = match router.encryption {
-        Encryption::Enabled => ", with the same password",
-        Encryption::Open => "",
-    };
-    format!("on other hosts{with}: weft launch {host}{port}")
+    format!("on other hosts, with the same password: weft launch {host}{port}")
 }
 
 /// Returns the report once a condition holds, or on timeout.
@@ -119,9 +118,11 @@ pub(crate) async fn until(
 ) -> Called<Report> {
     let begin = Instant::now();
     loop {
-        let report = client.status().await?;
-        if holds(&report.router) || begin.elapsed() >= timeout {
-            return Ok(report);
+        match client.status().await {
+            Ok(report) if holds(&report.router) => return Ok(report),
+            last if begin.elapsed() >= timeout => return last,
+            // A router that has adopted its network's settings starts again.
+            Ok(_) | Err(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -249,10 +250,7 @@ mod tests {
         let message = words(&report);
         assert_eq!(message.len(), 2);
         assert_eq!(message[0], "the range overlaps");
-        assert!(
-            message[1].contains("on other hosts: weft launch "),
-            "{message:?}"
-        );
+        assert!(message[1].contains("weft invite"), "{message:?}");
         report.router = joined();
         assert!(words(&report)[1].ends_with("connected to h2"));
         for peer in &mut report.router.peers {

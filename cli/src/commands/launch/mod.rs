@@ -490,6 +490,26 @@ fn peer_name(text: &str) -> Result<PeerName, String> {
     flag_parsers::peer_name(text).map_err(other)
 }
 
+/// Reads arguments by the rules of `weft launch`, or says in one line what is wrong with them.
+///
+/// # Errors
+/// One is no flag of it, or has no valid value.
+pub fn parse_launch(arguments: &[&str]) -> Result<LaunchArgs, String> {
+    #[derive(clap::Parser)]
+    enum Weft {
+        Launch(LaunchArgs),
+    }
+    let words = ["weft", "launch"].iter().chain(arguments).map(Into::into);
+    let asked = crate::values::parse_without_file(&words.collect::<Vec<_>>()).map_err(|error| {
+        let text = error.to_string();
+        let why = text.split("\n\n").next().unwrap_or_default();
+        why.trim_start_matches("error: ").replace("\n ", "")
+    })?;
+    let Weft::Launch(mut args) = asked.parsed;
+    args.settings = asked.settings;
+    Ok(args)
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;

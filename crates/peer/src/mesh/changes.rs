@@ -51,7 +51,14 @@ impl Mesh {
             Entry::Mac(network, mac, binding) => {
                 self.on_binding(peer, (network, mac), &binding, now);
             }
+            Entry::RelayKeys(keys) => self.on_relay_keys(peer, Some(keys)),
+            Entry::Certificate(ref certificate) => {
+                self.router
+                    .handle_certificate(peer, Some((**certificate).clone()));
+                self.events.push_back(Event::Published(peer, entry));
+            }
             Entry::Network(_)
+            | Entry::Grant(_)
             | Entry::Password(..)
             | Entry::Shared(..)
             | Entry::Container(..)
@@ -83,7 +90,10 @@ impl Mesh {
             Entry::Mac(network, mac, _) => {
                 self.withdraw_mac((network, mac), Location::Peer(peer), now)
             }
+            Entry::RelayKeys(_) => self.on_relay_keys(peer, None),
+            Entry::Certificate(_) => self.router.handle_certificate(peer, None),
             Entry::Network(_)
+            | Entry::Grant(_)
             | Entry::Password(..)
             | Entry::Shared(..)
             | Entry::Container(..)
@@ -114,6 +124,8 @@ impl Mesh {
     /// Forgets the connections and containers that a peer published.
     fn forget(&mut self, peer: PeerName, now: Instant) {
         self.links.forget(peer);
+        self.router.handle_certificate(peer, None);
+        self.on_relay_keys(peer, None);
         self.have_names_changed |= self.names.drop_origin(peer) > 0;
         self.forget_macs_of(peer, now);
         self.events.push_back(Event::Forget(peer));

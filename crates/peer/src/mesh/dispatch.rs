@@ -25,6 +25,7 @@ impl Mesh {
                 return self.on_address_message(*from, body, now);
             }
             RouterEvent::LinksChanged => return self.publish_links(now),
+            RouterEvent::TunnelsChanged => return self.publish_relay_keys(now),
             RouterEvent::RoutesChanged => {
                 self.is_forwarding_stale = true;
                 let reachable = self.reachable();
@@ -54,6 +55,8 @@ impl Mesh {
                 ..
             } => self.count_targets(now),
             RouterEvent::Dial { .. }
+            | RouterEvent::Application(_)
+            | RouterEvent::Adopt(_)
             | RouterEvent::Transmit { .. }
             | RouterEvent::Close { .. }
             | RouterEvent::InstallSend { .. }

@@ -7,6 +7,7 @@
 
 mod absent;
 mod barrier;
+mod certificates;
 mod changes;
 mod dispatch;
 mod event;
@@ -19,12 +20,14 @@ mod runs;
 mod targets;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Instant;
 
 use weft_dns::{Domain, NameTable};
 use weft_gossip::{Entry, Gossip, HandedGossip, PeerInfo, StartError, Topic};
 use weft_ipam::Pools;
 use weft_router::Router;
+use weft_trust::Member;
 use weft_wire::PeerName;
 
 pub(crate) use event::{Event, Trouble};
@@ -58,6 +61,8 @@ pub struct Mesh {
     /// The entries of the rest of the peer, to republish if gossip restarts.
     published: BTreeMap<Topic, Entry>,
     gossip: Gossip,
+    /// What gossip seals with, in a network with certificates.
+    member: Option<Arc<Member>>,
     names: NameTable,
     have_names_changed: bool,
     macs: Macs,
@@ -90,6 +95,7 @@ impl Mesh {
             settings,
             published,
             gossip,
+            member: None,
             names,
             have_names_changed: false,
             macs,
@@ -192,7 +198,7 @@ impl Mesh {
     }
 
     /// Publishes an entry of this host, such as a network or a password. It replaces the entry on the same topic.
-    pub(crate) fn publish(&mut self, entry: Entry, now: Instant) {
+    pub fn publish(&mut self, entry: Entry, now: Instant) {
         let topic = entry.topic();
         if self.published.get(&topic) != Some(&entry) {
             self.gossip_entry(&entry, now);
@@ -254,6 +260,11 @@ impl Mesh {
     /// Connections, keys and routes.
     pub fn router(&self) -> &Router {
         &self.router
+    }
+
+    /// The same, for the simulation's member that breaks the rules.
+    pub fn router_mut(&mut self) -> &mut Router {
+        &mut self.router
     }
 
     /// The address allocator.

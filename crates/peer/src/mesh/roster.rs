@@ -83,6 +83,29 @@ impl Mesh {
             .collect()
     }
 
+    /// The other hosts with these names or nicknames. One that is mistyped would leave the host that was meant inside.
+    pub(crate) fn hosts_to_revoke(&self, hosts: &[String]) -> Result<BTreeSet<PeerName>, Failure> {
+        let gone: BTreeSet<PeerName> = hosts
+            .iter()
+            .map(|host| self.find_peer(host))
+            .collect::<Result<_, _>>()?;
+        let mut known = self.address_owners();
+        known.extend(self.nicknames().into_keys());
+        // A certificate outlasts all that others know of its host.
+        let stranger = gone
+            .iter()
+            .find(|peer| !known.contains(peer) && self.member.is_none());
+        if let Some(stranger) = stranger {
+            let error = format!("there is no host {stranger}: nobody was shut out");
+            return Err(Failure::missing(error).hint("`weft host list` lists the existing ones"));
+        }
+        if gone.contains(&self.name()) {
+            return Err(Failure::bad("this is the host itself")
+                .hint("run it on a host that is to stay, or `weft reset` to leave"));
+        }
+        Ok(gone)
+    }
+
     /// As [`Self::find_peer`], but a host that is down comes before one that has taken its place and nickname.
     pub(crate) fn find_dead_peer(&self, text: &str) -> Result<PeerName, Failure> {
         let (down, reachable) = (self.down(), self.reachable());

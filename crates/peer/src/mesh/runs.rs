@@ -161,6 +161,9 @@ impl Mesh {
             Err(error) => return error!(%error, "gossip cannot be restarted"),
         }
         self.gossip.set_latest(self.runs.latest);
+        if let Some(member) = &self.member {
+            self.gossip.set_member(member.clone(), now);
+        }
         self.events.push_back(Event::Renewed);
         self.runs.unconfirmed = self.links.info().keys().copied().collect();
         self.runs.renewed = now;

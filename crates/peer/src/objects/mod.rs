@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A kind of object implements [`Object`] and has a line in [`Objects::new`]. The store does the rest: limits and tombstones
-//! (`set`), who publishes what (`publishers`), and saving. Passwords go the same way, but merge by rules of their own.
+//! (`set`), who publishes what (`publishers`), who may change what (`signing`), and saving. Passwords go the same way, but merge by rules of their own.
 
 pub(crate) mod addresses;
 mod gateway;
@@ -15,6 +15,8 @@ mod policy;
 mod publishers;
 pub(crate) mod service;
 mod set;
+pub(crate) mod signing;
+pub(crate) mod trust;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +24,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 use weft_api::Cidr;
 use weft_desired::gateway::Gateway;
 use weft_desired::policy::Policy;
@@ -33,8 +35,9 @@ use weft_wire::PeerName;
 use self::password::{PasswordEdit, Passwords};
 use self::publishers::Publishers;
 use self::set::{Merged, Set, Stored};
+use self::signing::Signing;
 use crate::mesh::Mesh;
-use crate::state::{History, Sections, SharedState, State};
+use crate::state::{History, Sections, SharedState, State, TrustState};
 use crate::time::horizon;
 use crate::{Failure, Now, Ticket};
 
@@ -77,6 +80,10 @@ pub(crate) struct Objects {
     sets: [Set; Kind::ALL.len()],
     publishers: BTreeMap<Kind, Publishers>,
     pub(crate) passwords: Passwords,
+    /// This host's place in a network with certificates.
+    pub(crate) trust: Option<TrustState>,
+    /// What follows from that, and from the objects.
+    signing: Option<Signing>,
     staged: Vec<Transaction>,
     /// The last revision made on this host of each object, by kind and id.
     own: BTreeMap<String, BTreeMap<String, SharedState>>,
@@ -92,11 +99,12 @@ pub(crate) struct Objects {
 pub(crate) enum Edit {
     Revisions(Kind, Vec<(String, Revision)>),
     Password(PasswordEdit),
+    Trust(Box<TrustState>),
 }
 
 #[derive(Debug)]
 struct Transaction {
-    /// `None` once its caller has been told that the disk does not answer.
+    /// `None` if nobody waits for it, or once its caller has been told that the disk does not answer.
     ticket: Option<Ticket>,
     edit: Edit,
     deadline: Instant,
@@ -115,9 +123,14 @@ impl Objects {
                 Set::of::<Policy>(),
                 Set::of::<Gateway>(),
                 Set::of::<Service>(),
+                Set::of::<trust::Decree>(),
+                Set::of::<trust::Revocation>(),
+                Set::of::<trust::Invitation>(),
             ],
             publishers: BTreeMap::new(),
             passwords,
+            trust: state.sections.trust.clone(),
+            signing: None,
             staged: Vec::new(),
             own: state.history.changes.clone(),
             overruled: BTreeSet::new(),
@@ -201,6 +214,7 @@ impl Objects {
             let id = object.id();
             let revision = set.revise(&id, Some(object.encode()), now.unix_seconds());
             let revision = revision.map_err(|error| Failure::bad(format!("{id}: {error}")))?;
+            let revision = revision.map(|it| self.sign(T::KIND, &id, it)).transpose()?;
             // What another command has staged may yet fail, so this one brings it along.
             let is_staged =
                 || set.get(&id).map(Stored::saved) != self.set(T::KIND).get(&id).map(Stored::saved);
@@ -231,11 +245,16 @@ impl Objects {
             Some((id, revision))
         });
         let removal = removal.ok_or_else(|| {
-            let list = format!("weft {kind} list");
+            let list = match kind {
+                Kind::Policy | Kind::Gateway | Kind::Service => format!("weft {kind} list"),
+                Kind::Decree | Kind::Revocation | Kind::Invitation => "weft admin show".to_owned(),
+            };
             Failure::missing(format!("there is no {kind} {id}"))
                 .hint(format!("`{list}` lists the existing ones"))
         })?;
-        Ok(Edit::Revisions(kind, vec![removal]))
+        let (id, revision) = removal;
+        let revision = self.sign(kind, &id, revision)?;
+        Ok(Edit::Revisions(kind, vec![(id, revision)]))
     }
 
     /// A set as it will be once all staged commands are in force.
@@ -252,7 +271,7 @@ impl Objects {
             .iter()
             .flat_map(move |transaction| match &transaction.edit {
                 Edit::Revisions(of, revisions) if *of == kind => revisions.as_slice(),
-                Edit::Revisions(..) | Edit::Password(_) => &[],
+                Edit::Revisions(..) | Edit::Password(_) | Edit::Trust(_) => &[],
             })
     }
 
@@ -262,13 +281,30 @@ impl Objects {
     }
 
     /// Puts an edit into the next write. It comes into force only if that succeeds.
-    pub(crate) fn stage(&mut self, ticket: Ticket, edit: Edit, now: Now) {
+    pub(crate) fn stage(&mut self, ticket: impl Into<Option<Ticket>>, edit: Edit, now: Now) {
         self.staged.push(Transaction {
-            ticket: Some(ticket),
+            ticket: ticket.into(),
             edit,
             deadline: now.instant + COMMIT_TIMEOUT,
             is_submitted: false,
         });
+    }
+
+    pub(crate) fn has_staged(&self) -> bool {
+        !self.staged.is_empty()
+    }
+
+    /// This host's place in the network as it will be once all staged commands are in force.
+    pub(crate) fn staged_trust(&self) -> Option<&TrustState> {
+        let staged = self
+            .staged
+            .iter()
+            .rev()
+            .find_map(|transaction| match &transaction.edit {
+                Edit::Trust(trust) => Some(&**trust),
+                Edit::Revisions(..) | Edit::Password(_) => None,
+            });
+        staged.or(self.trust.as_ref())
     }
 
     /// Fills in what is to be saved, staged edits included, and returns the history.
@@ -287,7 +323,9 @@ impl Objects {
                     .or_default()
                     .insert(id.clone(), set::saved(revision));
             }
-            sections.objects.insert(kind, saved);
+            if !saved.is_empty() {
+                sections.objects.insert(kind, saved);
+            }
         }
         let mut passwords = self.passwords.clone();
         for transaction in &self.staged {
@@ -297,6 +335,7 @@ impl Objects {
             }
         }
         sections.passwords = passwords.shared();
+        sections.trust = self.staged_trust().cloned();
         History {
             passwords: passwords.history().clone(),
             changes,
@@ -328,6 +367,10 @@ impl Objects {
         let (kind, revisions) = match edit {
             Edit::Revisions(kind, revisions) => (kind, revisions),
             Edit::Password(edit) => return edit.commit(&mut self.passwords).map(|()| None),
+            Edit::Trust(trust) => {
+                (self.trust, self.has_changed) = (Some(*trust), true);
+                return Ok(None);
+            }
         };
         let set = &mut self.sets[kind as usize];
         let own = self.own.entry(kind.label().to_owned()).or_default();
@@ -394,6 +437,10 @@ impl Objects {
         revision: Revision,
         now: Now,
     ) {
+        if !self.is_authentic(kind, &id, &revision) {
+            debug!(%peer, %kind, id, "a revision without an admin's signature is ignored");
+            return self.handle_withdrawn(peer, kind, id);
+        }
         let set = &mut self.sets[kind as usize];
         if revision.since > horizon(now.unix_seconds())
             || (set.canonical_id)(&id).as_ref() != Some(&id)
@@ -477,7 +524,8 @@ impl Objects {
     /// Makes all revisions provisional that were not made on this host.
     pub(crate) fn distrust(&mut self) {
         for set in &mut self.sets {
-            set.distrust(self.own.get(set.kind.label()));
+            let own = self.own.get(set.kind.label());
+            set.distrust(|id, saved| own.and_then(|own| own.get(id)) == Some(&saved));
         }
         self.touch_all();
     }
@@ -550,6 +598,17 @@ impl Objects {
 }
 
 impl Edit {
+    /// The objects that it creates or changes, each as its kind and id.
+    pub(crate) fn objects(&self) -> Vec<String> {
+        let Self::Revisions(kind, revisions) = self else {
+            return Vec::new();
+        };
+        let existing = revisions
+            .iter()
+            .filter(|(_, revision)| revision.manifest.is_some());
+        existing.map(|(id, _)| format!("{kind} {id}")).collect()
+    }
+
     /// Whether it changes nothing.
     pub(crate) fn is_empty(&self) -> bool {
         matches!(self, Self::Revisions(_, revisions) if revisions.is_empty())

@@ -127,6 +127,7 @@ impl Set {
             since: now.max(since.max(evicted).saturating_add(1)),
             manifest: manifest.map(Arc::from),
             after,
+            signature: None,
         }))
     }
 
@@ -213,6 +214,7 @@ impl Set {
                 since: saved.since,
                 manifest: saved.manifest.as_ref().map(|json| json.to_string().into()),
                 after: Vec::new(),
+                signature: saved.signature.clone(),
             };
             if let Some(id) = (self.canonical_id)(id) {
                 self.merge(&id, revision);
@@ -235,13 +237,15 @@ impl Set {
             .collect()
     }
 
-    /// Makes all revisions provisional but the `trusted` ones: they stay in force, are not published, and give way to any other.
-    pub(super) fn distrust(&mut self, trusted: Option<&BTreeMap<String, SharedState>>) {
-        self.undecodable.clear();
+    /// Makes all revisions provisional but the trusted ones: they stay in force, are not published, and give way to any other.
+    pub(super) fn distrust(&mut self, is_trusted: impl Fn(&str, SharedState) -> bool) {
+        self.undecodable
+            .retain(|id, revision| is_trusted(id, saved(revision)));
         for (id, stored) in &mut self.entries {
-            if trusted.and_then(|trusted| trusted.get(id)) != Some(&stored.saved()) {
+            if !is_trusted(id, stored.saved()) {
                 stored.revision.since = PROVISIONAL;
                 stored.revision.after.clear();
+                stored.revision.signature = None;
                 stored.digest = digest(&stored.revision);
             }
         }
@@ -291,6 +295,7 @@ impl Stored {
         SharedState {
             since: self.revision.since,
             manifest: self.json.clone(),
+            signature: self.revision.signature.clone(),
         }
     }
 }
@@ -300,6 +305,7 @@ pub(super) fn saved(revision: &Revision) -> SharedState {
     SharedState {
         since: revision.since,
         manifest: json(revision.manifest.as_deref()),
+        signature: revision.signature.clone(),
     }
 }
 
@@ -309,7 +315,7 @@ pub(super) fn digest(revision: &Revision) -> u64 {
 }
 
 /// A manifest that is no JSON is kept as a string, so that it is never taken for a tombstone.
-fn json(manifest: Option<&str>) -> Option<Arc<Value>> {
+pub(super) fn json(manifest: Option<&str>) -> Option<Arc<Value>> {
     manifest.map(|text| Arc::new(serde_json::from_str(text).unwrap_or_else(|_| text.into())))
 }
 
@@ -357,6 +363,7 @@ mod tests {
             since,
             manifest: manifest.map(Arc::from),
             after: Vec::new(),
+            signature: None,
         }
     }
 
@@ -402,9 +409,7 @@ mod tests {
         for id in ["own", "changed", "foreign"] {
             set(&mut ours, id, Some("b"), 100);
         }
-        let mut trusted = ours.saved();
-        trusted.retain(|id, _| id == "own");
-        ours.distrust(Some(&trusted));
+        ours.distrust(|id, _| id == "own");
         assert_eq!(manifest(&ours, "foreign"), Some("foreign=b"));
         assert_eq!(
             ours.merge("changed", revision(1, Some("changed=a"))),

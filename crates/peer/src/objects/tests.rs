@@ -109,6 +109,7 @@ fn a_change_made_here_outlives_its_removal_by_a_distrusted_peer() {
             since: now.unix_seconds() + 9,
             manifest,
             after: Vec::new(),
+            signature: None,
         };
         objects.handle_published(PEER, Kind::Policy, id.to_owned(), revision, now);
     }
@@ -147,6 +148,7 @@ fn gossip_of_release_0_2_0_is_read_whole_and_written_the_same() {
                 Kind::Policy => rewritten::<Policy>,
                 Kind::Gateway => rewritten::<Gateway>,
                 Kind::Service => rewritten::<Service>,
+                Kind::Decree | Kind::Revocation | Kind::Invitation => panic!("{key}"),
             };
             revision.manifest = revision
                 .manifest

@@ -118,21 +118,7 @@ impl Membership<'_> {
         force: bool,
     ) -> Result<api::Revoked, Failure> {
         let us = self.mesh.name();
-        let gone: BTreeSet<PeerName> = hosts
-            .iter()
-            .map(|host| self.mesh.find_peer(host))
-            .collect::<Result<_, _>>()?;
-        let mut known = self.mesh.address_owners();
-        known.extend(self.mesh.nicknames().into_keys());
-        // A name that is mistyped would leave the host that was meant among those that get the new password.
-        if let Some(stranger) = gone.iter().find(|peer| !known.contains(peer)) {
-            let error = format!("there is no host {stranger}: nobody was shut out");
-            return Err(Failure::missing(error).hint("`weft host list` lists the existing ones"));
-        }
-        if gone.contains(&us) {
-            return Err(Failure::bad("this is the host itself")
-                .hint("run it on a host that is to stay, or `weft reset` to leave"));
-        }
+        let gone = self.mesh.hosts_to_revoke(hosts)?;
         let id = psk.id().to_string();
         if self.objects.passwords.knows(&id) {
             return Err(Failure::taken("this password is known already")

@@ -139,6 +139,11 @@ impl Peer {
             } else {
                 out::Encryption::Open
             },
+            certificates: self
+                .mesh
+                .router()
+                .member()
+                .is_some_and(|member| member.is_enforced),
             discovery: config.discovery,
             cluster: config.cluster.clone(),
             port: config.port,

@@ -224,6 +224,7 @@ impl Peer {
         }
         warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
         warnings.extend((!self.config.mesh.password).then(|| OPEN_WARNING.to_owned()));
+        warnings.extend(self.trust_warning());
         warnings.extend(self.config.copied_state.as_ref().map(|path| {
             format!(
                 "the state found at the start is another host's, copied with its disk: this is a new peer that owns nothing. The copy is kept as {path}"

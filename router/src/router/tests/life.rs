@@ -353,7 +353,7 @@ fn what_cannot_be_sent_is_said_at_once() {
         Err(SendError::NoRoute(c)),
         "gossip is for neighbours"
     );
-    assert_eq!(router.send(b, vec![0; (1 << 20) - 14], now), Ok(()));
+    assert_eq!(router.send(b, vec![0; (1 << 20) - 14 - 65], now), Ok(()));
     net.work(0);
     net.run_secs(1);
     assert_eq!(net.disconnects(0), 0);

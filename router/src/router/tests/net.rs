@@ -473,6 +473,9 @@ impl Net {
             | Event::Gossip { .. }
             | Event::RoutesChanged
             | Event::TargetsChanged
+            | Event::TunnelsChanged
+            | Event::Application(_)
+            | Event::Adopt(_)
             | Event::Refused { .. } => {}
         }
     }

@@ -245,6 +245,7 @@ impl Pair {
             psks: vec![],
             cluster: theirs.cluster,
             ciphers: vec![],
+            joining: Default::default(),
         };
         Self {
             conn: open(&mut router, now),

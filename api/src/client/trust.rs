@@ -1,0 +1,63 @@
+//! Calls about certificates, admins and invitations.
+
+use hyper::Method;
+
+use super::{Called, Client, NOTHING, unless_older};
+use crate::routes;
+use crate::trust::{Convert, Invite, Invited, Kept, Lock, NetworkKey, Recover, RevokeHosts, Trust};
+
+impl Client {
+    /// How the network admits hosts.
+    pub async fn trust(&self) -> Called<Trust> {
+        unless_older(self.get(routes::TRUST).await)
+    }
+
+    /// Begins to give the network certificates.
+    pub async fn convert(&self, how: Convert) -> Called<()> {
+        self.tell(Method::POST, routes::TRUST, Some(&how)).await
+    }
+
+    /// Makes an invitation.
+    pub async fn invite(&self, request: &Invite) -> Called<Invited> {
+        self.ask(Method::POST, routes::INVITATIONS, Some(request))
+            .await
+    }
+
+    /// Ends an invitation.
+    pub async fn cancel_invitation(&self, id: &str) -> Called<()> {
+        self.delete(&routes::invitation(id)).await
+    }
+
+    /// Makes a host an admin.
+    pub async fn add_admin(&self, host: &str) -> Called<()> {
+        self.tell(Method::PUT, &routes::admin(host), NOTHING).await
+    }
+
+    /// Shuts hosts out of a network with certificates.
+    pub async fn revoke_hosts(&self, request: &RevokeHosts) -> Called<Kept> {
+        self.ask(Method::POST, routes::REVOCATIONS, Some(request))
+            .await
+    }
+
+    /// The network key that this host has saved.
+    pub async fn export_key(&self) -> Called<NetworkKey> {
+        self.get(routes::NETWORK_KEY).await
+    }
+
+    /// Gives this host the network key.
+    pub async fn unlock(&self, key: &NetworkKey) -> Called<()> {
+        self.tell(Method::PUT, routes::NETWORK_KEY, Some(key)).await
+    }
+
+    /// Has this host forget the network key.
+    pub async fn lock(&self, how: Lock) -> Called<()> {
+        self.tell(Method::DELETE, routes::NETWORK_KEY, Some(&how))
+            .await
+    }
+
+    /// Has this host trust a further network key.
+    pub async fn recover(&self, request: &Recover) -> Called<Recover> {
+        self.ask(Method::POST, routes::NETWORK_KEY, Some(request))
+            .await
+    }
+}

@@ -1,0 +1,121 @@
+//! `weft invite`: prints the line that adds a host.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use clap::Args;
+use weft_api::trust::Invite;
+
+use crate::caller::{Caller, Done};
+use crate::output::lines;
+use crate::service;
+use crate::values::duration;
+
+/// How the names of links begin that lead to this host's containers and machines, and not to other hosts.
+const INNER_LINKS: [&str; 10] = [
+    "lo", "docker", "br-", "weft", "weave", "cni", "podman", "veth", "virbr", "nomad",
+];
+
+/// Print the line that adds a host to the network
+///
+/// On a host that is alone and has no password, the first invitation also closes the network: from then on only hosts
+/// with a certificate are admitted, and this one holds the network key.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Examples:
+  weft invite                         for one host, within an hour
+  weft invite --reusable --ttl 720h   for an autoscaling group
+  weft invite --cancel 5f0c31d2       `weft admin show` lists the open ones")]
+pub struct InviteArgs {
+    /// How long it is valid
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
+    pub ttl: Duration,
+    /// Let any number of hosts use it, at any admin host
+    #[arg(long)]
+    pub reusable: bool,
+    /// Where the new host reaches this one; may be repeated [default: this host's addresses]
+    #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
+    pub address: Vec<String>,
+    /// Cancel this invitation instead; hosts that have used it stay
+    #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "reusable", "address"])]
+    pub cancel: Option<String>,
+}
+
+pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> Done {
+    if let Some(id) = args.cancel {
+        return Ok(caller.client.cancel_invitation(&id).await?);
+    }
+    let is_first = caller.client.trust().await?.network.is_none();
+    let request = Invite {
+        seconds: args.ttl.as_secs(),
+        reusable: args.reusable,
+        addresses: if args.address.is_empty() {
+            own_addresses()
+        } else {
+            args.address
+        },
+    };
+    let invited = caller.client.invite(&request).await?;
+    if is_first {
+        caller.output.note("the network now admits only invited hosts. This one holds its key: keep a copy, `weft admin export >FILE`");
+        start_at_boot(caller).await;
+    }
+    let (hosts, time) = (
+        if args.reusable {
+            "any number of new hosts"
+        } else {
+            "one new host"
+        },
+        super::admin::span(request.seconds),
+    );
+    caller.output.note(&format!(
+        "run this as root on {hosts} within {time}; it is a secret:"
+    ));
+    caller.show(&invited, |invited| {
+        lines([format!("weft join {}", invited.token)])
+    })
+}
+
+/// The hosts that join are services, so the one that they all dial has to come back too.
+async fn start_at_boot(caller: &mut Caller) {
+    let settings = caller.client.settings().await;
+    let state_dir = settings
+        .iter()
+        .flat_map(|all| &all.settings)
+        .find(|setting| setting.name == "state-dir");
+    if !state_dir
+        .is_some_and(|dir| service::is_available(caller.client.socket(), Path::new(&dir.value)))
+    {
+        return;
+    }
+    caller.output.note(&match service::enable() {
+        Ok(()) => "weft starts at every boot from now on, with the network's settings; other flags belong in /etc/weft/weft.toml".to_owned(),
+        Err(error) => format!("weft will not start by itself at the next boot: {error:#}"),
+    });
+}
+
+/// The addresses at which other hosts may reach this one, those of IPv4 first.
+fn own_addresses() -> Vec<String> {
+    let links = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let outer = links.filter(|link| {
+        !INNER_LINKS
+            .iter()
+            .any(|inner| link.interface_name.starts_with(inner))
+    });
+    let address = |link: nix::ifaddrs::InterfaceAddress| {
+        let address = link.address?;
+        let v4 = address
+            .as_sockaddr_in()
+            .map(|it| it.ip())
+            .filter(|ip| !ip.is_link_local());
+        let v6 = address
+            .as_sockaddr_in6()
+            .map(|it| it.ip())
+            .filter(|ip| !ip.is_unicast_link_local());
+        v4.map(IpAddr::from).or(v6.map(IpAddr::from))
+    };
+    let mut addresses: Vec<IpAddr> = outer.filter_map(address).collect();
+    addresses.sort_by_key(IpAddr::is_ipv6);
+    addresses.iter().map(ToString::to_string).collect()
+}

@@ -1,0 +1,89 @@
+//! The router as a service of systemd.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{SystemTime, UNIX_EPOCH};
+use std::{env, fs};
+
+use anyhow::{Context, anyhow};
+use weft_api::routes::DEFAULT_SOCKET;
+
+use crate::flag_parsers::DEFAULT_STATE_DIR;
+
+/// The service's name.
+pub const UNIT: &str = "weft.service";
+/// The prefix of the log line that gives the reason for exiting.
+pub const LAST_WORDS: &str = "weft: error: ";
+/// The unit, for a host that has the program from no package.
+const TEXT: &str = include_str!("../../dist/weft.service");
+const PROGRAM: &str = "/usr/local/bin/weft";
+/// Where units are: installed by hand, and by packages.
+const FOLDERS: [&str; 3] = [
+    "/etc/systemd/system",
+    "/usr/lib/systemd/system",
+    "/lib/systemd/system",
+];
+
+/// Whether systemd runs this host, and its service would be the router with this socket and state.
+pub fn is_available(socket: &Path, state_dir: &Path) -> bool {
+    Path::new("/run/systemd/system").is_dir()
+        && socket == Path::new(DEFAULT_SOCKET)
+        && state_dir == Path::new(DEFAULT_STATE_DIR)
+}
+
+/// Has the router start at every boot. Installs the unit, with this program, if the host has none.
+///
+/// # Errors
+/// The unit cannot be written, or systemd refuses it.
+pub fn enable() -> anyhow::Result<()> {
+    if !FOLDERS
+        .iter()
+        .any(|folder| Path::new(folder).join(UNIT).exists())
+    {
+        let program = env::current_exe().context("cannot tell where this program is")?;
+        // It may be in a place that is cleared or that a service cannot read, as after a download.
+        let program = if program.starts_with("/usr") {
+            program
+        } else {
+            fs::copy(program, PROGRAM)
+                .map(|_| PROGRAM.into())
+                .with_context(|| format!("cannot copy this program to {PROGRAM}"))?
+        };
+        let path = Path::new(FOLDERS[0]).join(UNIT);
+        fs::write(&path, TEXT.replace(PROGRAM, &program.to_string_lossy()))
+            .with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    control("enable", UNIT)
+}
+
+/// Runs `systemctl`.
+///
+/// # Errors
+/// It has failed: with the router's last words, if there are any.
+pub fn control(verb: &str, unit: &str) -> anyhow::Result<()> {
+    let begun = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    let done = Command::new("systemctl")
+        .args([verb, unit])
+        .stdin(Stdio::null())
+        .output();
+    let done = done.context("cannot run systemctl")?;
+    if done.status.success() {
+        return Ok(());
+    }
+    let since = format!("--since=@{}.{:06}", begun.as_secs(), begun.subsec_micros());
+    let journal = Command::new("journalctl")
+        .args(["--output=cat", "--unit", unit, &since])
+        .output();
+    let journal = journal.map(|journal| journal.stdout).unwrap_or_default();
+    let (journal, complaint) = (
+        String::from_utf8_lossy(&journal),
+        String::from_utf8_lossy(&done.stderr),
+    );
+    let said = journal.lines().find_map(|line| {
+        line.strip_prefix(LAST_WORDS)
+            .or(line.strip_prefix("error: "))
+    });
+    Err(anyhow!(said.unwrap_or(complaint.trim()).to_owned()))
+}

@@ -1,0 +1,82 @@
+//! The targets for invitations and certificates.
+
+use weft_trust::{Admin, Authority, Binary, Certificate, Role, SigningKey, Subject, Token, verify};
+use weft_wire::PeerName;
+
+/// What was pasted after `weft join`: a token that is read is written so that it reads the same.
+pub fn token(data: &[u8]) {
+    if let Ok(token) = String::from_utf8_lossy(data).parse::<Token>() {
+        assert_eq!(token.reveal().parse(), Ok(token));
+    }
+    // Few inputs have the right checksum, so they also go in as the fields behind it.
+    let addresses = String::from_utf8_lossy(data)
+        .split(',')
+        .map(str::to_owned)
+        .collect();
+    let token = Token {
+        addresses,
+        ..example()
+    };
+    assert_eq!(token.reveal().parse(), Ok(token));
+}
+
+pub fn token_corpus() -> Vec<Vec<u8>> {
+    vec![format!("weft join {}\n", example().reveal()).into_bytes()]
+}
+
+fn example() -> Token {
+    Token {
+        network: authority().fingerprint(),
+        secret: [1; 32].into(),
+        expires: 1_800_000_000,
+        addresses: vec!["192.0.2.1:6783".to_owned(), "[2001:db8::1]:6783".to_owned()],
+    }
+}
+
+/// A certificate, as bytes or text: it has one encoding, and none counts but those that were signed.
+pub fn certificate(data: &[u8]) {
+    thread_local!(static KNOWN: (Authority, [Certificate; 2]) = (authority(), signed()));
+    let text = String::from_utf8_lossy(data);
+    if let Ok(certificate) = text.parse::<Certificate>() {
+        assert_eq!(certificate.to_string(), text);
+    }
+    if let Ok(certificate) = Certificate::parse(data) {
+        assert_eq!(certificate.emit(), data);
+        KNOWN.with(|(authority, signed)| {
+            assert_eq!(
+                authority.check(&certificate, verify).is_ok(),
+                signed.contains(&certificate)
+            )
+        });
+    }
+}
+
+pub fn certificate_corpus() -> Vec<Vec<u8>> {
+    let both = |it: Certificate| [it.emit(), it.to_string().into_bytes()];
+    signed().into_iter().flat_map(both).collect()
+}
+
+fn key(n: u8) -> SigningKey {
+    SigningKey::derive(&[n; 32])
+}
+
+fn authority() -> Authority {
+    Authority {
+        network_keys: [key(0).public()].into(),
+        ..Authority::default()
+    }
+}
+
+/// Those of an admin host, and of a member that it has admitted.
+fn signed() -> [Certificate; 2] {
+    let subject = |n| Subject {
+        name: PeerName::from_bytes([n; 6]),
+        static_key: [n; 32],
+        signing_key: key(n).public(),
+    };
+    let admin = Admin::network_key(key(0)).certify(subject(1), Role::Admin);
+    [
+        Admin::host(key(1), admin.clone()).certify(subject(2), Role::Member),
+        admin,
+    ]
+}
