@@ -394,8 +394,10 @@ mod tests {
         assert!(held.is_some());
         let error = lock(dir.path()).await.unwrap_err().to_string();
         assert!(error.contains("stop it first"), "{error}");
+        // A process that another test starts holds the lock too, until it runs its program; that takes real time.
+        tokio::time::resume();
         tokio::spawn(async {
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
             drop(held);
         });
         assert!(lock(dir.path()).await.unwrap().is_some());
