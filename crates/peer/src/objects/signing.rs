@@ -85,6 +85,8 @@ impl Objects {
     ) -> Result<Revision, Failure> {
         match &self.signing {
             Some(signing) => signing.sign(kind, id, revision),
+            // The conversion may end as soon as that certificate is published, without a change that is saved after it.
+            None if self.staged_trust().is_some() => Err(no_admin()),
             None => Ok(revision),
         }
     }
