@@ -343,10 +343,12 @@ impl World {
         *signer == self.peers[ADMIN].trust().certificate.signature.signer
     }
 
-    /// The honest hosts that have a connection with the admin, or with one that has, and so on.
+    /// The honest hosts that have a working connection with the admin, or with one that has, and so on.
     fn in_touch(&self, honest: usize) -> BTreeSet<usize> {
-        self.groups(|world, a, b| a.max(b) < honest && world.frames_pass(a, b))
-            .swap_remove(ADMIN)
+        self.groups(|world, a, b| {
+            a.max(b) < honest && world.net.joins(a, b) && world.frames_pass(a, b)
+        })
+        .swap_remove(ADMIN)
     }
 
     /// What must be true of an honest host at any moment.
