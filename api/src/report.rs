@@ -13,8 +13,8 @@ use weft_wire::{MacAddr, NetworkKey, PeerName};
 use crate::{Cidr, ContainerId, types};
 pub use ipam::{Conflict, Elector, Holder, Ipam, Owner, Pending, Reclaim};
 
-/// The warning of a router that has no password.
-pub const OPEN_WARNING: &str = "no password: anybody who reaches this port can join. `weft invite` closes the network of a host that is alone; launch several with one from `weft password new`, in WEFT_PASSWORD or --password-file";
+/// The warning of a router that has no password. Released programs know it by this text.
+pub const OPEN_WARNING: &str = "no password: anybody who reaches this port can join. `weft password` makes one; launch all peers with it in WEFT_PASSWORD or --password-file";
 
 /// The full status report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -26,7 +26,7 @@ Examples:
   weft admin add host2   host2 may invite, too")]
 pub enum AdminCommand {
     /// Show this host's role, the admins, revoked hosts and open invitations
-    #[command(aliases = ["ls", "list"], after_help = "Example:\n  weft admin show")]
+    #[command(after_help = "Example:\n  weft admin show")]
     Show,
     /// Convert a network from a password to certificates, while it runs
     ///

@@ -146,9 +146,7 @@ pub(crate) enum ChannelError {
     #[error(transparent)]
     Chunk(#[from] ChunkError),
     /// The third handshake message does not open.
-    #[error(
-        "the two passwords differ; both ends need the same --password, or the new host a line from `weft invite`"
-    )]
+    #[error("the two passwords differ; both ends need the same --password")]
     WrongPassword,
     #[error("the handshake failed: {0}")]
     Handshake(snow::Error),
