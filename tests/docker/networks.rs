@@ -96,7 +96,7 @@ fn a_missing_or_wedged_router_is_an_error_soon_and_its_return_makes_things_work(
     bed.ok(host, &["kill", "-STOP", router.trim()]);
     let said = try_to_start();
     assert!(
-        said.contains("no address") && said.contains("weft status"),
+        said.contains("no address") && said.contains("weft network ranges"),
         "{said}"
     );
     bed.ok(host, &["docker", "rm", "-f", "app01"]);
