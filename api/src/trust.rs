@@ -73,7 +73,7 @@ pub struct Invite {
     /// Whether it serves any number of hosts.
     #[serde(default)]
     pub reusable: bool,
-    /// Where new hosts reach this one, as HOST[:PORT], beside the addresses that it advertises.
+    /// Where new hosts reach this one, as `HOST[:PORT]`, beside the addresses that it advertises.
     #[serde(default)]
     pub addresses: Vec<String>,
 }
