@@ -1,4 +1,4 @@
-//! `weft revoke`: bans hosts permanently.
+//! `weft host revoke`: bans hosts permanently.
 
 use std::io;
 use std::path::PathBuf;
