@@ -28,18 +28,25 @@ async fn by_datagram(query: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
     let socket = UdpSocket::bind((any(server.ip()), 0)).await?;
     socket.connect(server).await?;
     socket.send(query).await?;
-    let mut buffer = vec![0; MAX_MESSAGE];
     loop {
-        let Ok(received) = timeout(LOST, socket.recv(&mut buffer)).await else {
+        let Ok(received) = timeout(LOST, next_datagram(&socket)).await else {
             socket.send(query).await?;
             continue;
         };
-        buffer.truncate(received?);
-        if is_reply(&buffer, query) {
-            return Ok(buffer);
+        let datagram = received?;
+        if is_reply(&datagram, query) {
+            return Ok(datagram);
         }
-        buffer.resize(MAX_MESSAGE, 0);
     }
+}
+
+/// Holds no buffer while it waits: hundreds of queries may wait for a silent server, and a reply may have 64 KiB.
+async fn next_datagram(socket: &UdpSocket) -> io::Result<Vec<u8>> {
+    socket.peek(&mut [0]).await?;
+    let mut datagram = Vec::with_capacity(MAX_MESSAGE);
+    socket.recv_buf(&mut datagram).await?;
+    datagram.shrink_to_fit();
+    Ok(datagram)
 }
 
 /// The unspecified address of the same family.
