@@ -3,14 +3,16 @@
 //! They are bound first and served later, since a predecessor may be serving them meanwhile.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener};
 
 use anyhow::Context;
 use socket2::Type;
 use tokio::net::TcpSocket;
 use weft_cli::LaunchArgs;
+use weft_dataplane::UdpSockets;
 use weft_linux::busy_resources::retry_while_busy;
-use weft_linux::udp::{bind_beside, bind_shared};
+use weft_linux::udp::{bind_beside, bind_lane, bind_shared};
+use weft_wire::lane::Lanes;
 
 use crate::config::Config;
 use crate::daemon::{Handle, streams};
@@ -27,13 +29,13 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    /// Binds all ports; also returns a UDP socket for each thread that receives frames.
+    /// Binds all ports; also returns the sockets for frames.
     pub(crate) async fn bind(
         args: &LaunchArgs,
         config: &Config,
         daemon: &Handle,
         sockets: &Sockets,
-    ) -> anyhow::Result<(Self, Vec<UdpSocket>)> {
+    ) -> anyhow::Result<(Self, UdpSockets)> {
         let addr = streams::listen_address(config.host.address, config.peer.mesh.port);
         let in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
         let listen = || streams::listen(addr, sockets.share_port(Type::STREAM, addr.port()));
@@ -61,6 +63,18 @@ impl Listeners {
             udp.push(socket);
             all_kept.push(kept);
         }
+        let main = udp
+            .first()
+            .context("there is no thread to receive frames")?;
+        let mut lanes = vec![main.try_clone()?];
+        for lane in Lanes::FURTHER.iter() {
+            let name = format!("udp {addr} lane {}", lane.number());
+            let (socket, kept) = sockets
+                .open(name, || bind_lane(main))
+                .context("cannot open a UDP socket")?;
+            lanes.push(socket);
+            all_kept.push(kept);
+        }
         let mut pages = Vec::new();
         for (flag, addr, routes) in wanted_pages(args, config, daemon) {
             let listen = || listen_for_pages(addr, sockets.share_port(Type::STREAM, addr.port()));
@@ -76,7 +90,10 @@ impl Listeners {
                 pages,
                 kept: all_kept,
             },
-            udp,
+            UdpSockets {
+                receiving: udp,
+                lanes,
+            },
         ))
     }
 

@@ -209,6 +209,9 @@ pub struct Connection {
     pub nickname: Option<String>,
     /// What carries the frames, once established.
     pub overlay: Option<Overlay>,
+    /// Whether the router's datagrams go inside a TCP connection, since UDP does not pass.
+    #[serde(default)]
+    pub over_tcp: bool,
     /// The kind of cipher that seals frames; none before there are keys, or if frames go in clear. `Aes256Gcm` covers
     /// every AES-based cipher, because clients know only these two values; `cipher` has the exact name.
     pub encrypted: Option<Suite>,

@@ -96,6 +96,7 @@ mod tests {
             address: ([10, 0, 0, n], 6783).into(),
             datagrams: None,
             relayed: false,
+            cost: None,
         };
         let mut links = Links::default();
         links.set(peer(1), peer(3), link(3));

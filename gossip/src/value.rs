@@ -63,6 +63,8 @@ pub struct Link {
     pub datagrams: Option<SocketAddr>,
     /// Whether its control messages go over other peers.
     pub relayed: bool,
+    /// How much worse than a perfect link it is, in milliseconds. Release 0.2.0 does not say.
+    pub cost: Option<u16>,
 }
 
 /// What a peer publishes about a MAC on its host.
@@ -280,7 +282,10 @@ impl fmt::Display for Link {
             f,
             "established={established} outbound={outbound} address={address}"
         )?;
-        // Most connections have neither field, and every peer stores every link.
+        if let Some(cost) = self.cost {
+            write!(f, " cost={cost}")?;
+        }
+        // Most connections have neither of these fields, and every peer stores every link.
         if let Some(datagrams) = self.datagrams {
             write!(f, " datagrams={datagrams}")?;
         }
@@ -299,6 +304,7 @@ impl Link {
             address: parsed(fields, "address")?,
             datagrams: optional(fields, "datagrams", parsed)?,
             relayed: optional(fields, "relayed", flag)?.unwrap_or(false),
+            cost: optional(fields, "cost", parsed)?,
         })
     }
 }

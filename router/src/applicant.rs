@@ -54,7 +54,9 @@ impl Applicant {
                 Step::Refused(refusal) | Step::Message(Control::Refusal(refusal)) => {
                     return Err(refusal);
                 }
-                Step::Message(_) => return Err(broken(ChannelError::NotDue("another message"))),
+                Step::Message(_) | Step::DataStream(_) => {
+                    return Err(broken(ChannelError::NotDue("another message")));
+                }
             }
         }
         Ok(None)

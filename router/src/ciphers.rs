@@ -77,12 +77,12 @@ pub(crate) fn of_silent(aes_in_hardware: bool) -> &'static [Suite] {
     }
 }
 
-/// The handshake list: one byte per cipher, and a marker that we reassemble fragmented packets.
+/// The handshake list: one byte per cipher, and one for each of our capabilities.
 pub(crate) fn emit(suites: &[Suite]) -> Vec<u8> {
     suites
         .iter()
         .map(|suite| suite.code())
-        .chain([JOINS, INTRODUCTIONS])
+        .chain([JOINS, INTRODUCTIONS, PATHS])
         .collect()
 }
 
@@ -94,6 +94,11 @@ pub(crate) fn joins(codes: &[u8]) -> bool {
 /// Whether such a list says that its sender reads introductions, and knows of certificates.
 pub(crate) fn reads_introductions(codes: &[u8]) -> bool {
     codes.contains(&INTRODUCTIONS)
+}
+
+/// Whether such a list says that its sender knows lanes and data streams.
+pub(crate) fn knows_paths(codes: &[u8]) -> bool {
+    codes.contains(&PATHS)
 }
 
 /// Those of such a list that this release knows.
@@ -108,6 +113,7 @@ pub(crate) fn parse(codes: &[u8]) -> Vec<Suite> {
 /// In the list of ciphers, where releases skip what they do not know. 0xff is reserved.
 const JOINS: u8 = 0xfe;
 const INTRODUCTIONS: u8 = 0xfd;
+const PATHS: u8 = 0xfc;
 const BY_GAIN: [Suite; 4] = [
     Suite::Aegis256X2,
     Suite::Aegis256,

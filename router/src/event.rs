@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use weft_trust::InvitationId;
 use weft_wire::PeerName;
 use weft_wire::control::{Hello, RefusalReason, SessionKey};
+use weft_wire::lane::Lanes;
 use weft_wire::message::{Heartbeat, Probe};
 use weft_wire::packet::ReceiverIndex;
 
@@ -17,9 +18,11 @@ use crate::{Datapath, Target};
 /// Over the life of one connection they come in this order, those in brackets any number of times:
 ///
 /// ```text
-///  Dial · [Transmit] · Connected · InstallReceive · InstallSend · [SendHeartbeat, SendProbe, Limit, Remote] ·
+///  Dial · [Transmit] · Connected · InstallReceive · InstallSend · [SendHeartbeat, SendProbe, Limit, Remote, Lanes] ·
 ///  Established · [InstallReceive, InstallSend, RetireReceive, Message, Gossip] · Uninstall · Disconnected · Close
 /// ```
+///
+/// A data stream has a number of its own: Dial, at one end · InstallStream · [SendHeartbeat, Carrier] · Close.
 ///
 /// [`FastDatapathEvent`]s are about a peer, whatever connections it has: Admit · [Probe, Use] · Revoke.
 ///
@@ -42,7 +45,7 @@ pub enum Event {
         /// What to write.
         bytes: Vec<u8>,
     },
-    /// Close a control connection (or cancel a dial) once pending bytes are written, and forget it: no further events
+    /// Close a control connection or a data stream (or cancel a dial) once pending bytes are written, and forget it: no further events
     /// follow, and the router needs no notification. Also emitted after `handle_closed`.
     Close {
         /// The connection.
@@ -62,6 +65,8 @@ pub enum Event {
         limit: u16,
         /// Whether the peer reassembles fragmented packets.
         joins: bool,
+        /// Whether the key has a session for [each lane](crate::frames::lanes::keys).
+        has_lanes: bool,
     },
     /// Open packets with this receiver index using this key; earlier keys stay valid until
     /// [`Event::RetireReceive`].
@@ -72,8 +77,10 @@ pub enum Event {
         peer: PeerName,
         /// Key, cipher and number.
         key: SessionKey,
+        /// Whether the key has a session for [each lane](crate::frames::lanes::keys).
+        has_lanes: bool,
     },
-    /// Forget one key for receiving.
+    /// Forget one key for receiving, on all lanes.
     RetireReceive {
         /// Its number.
         receiver: ReceiverIndex,
@@ -87,9 +94,35 @@ pub enum Event {
         /// Where to.
         addr: SocketAddr,
     },
+    /// Frames to this connection's peer may take these lanes beside the main one, and no others.
+    Lanes {
+        /// The connection.
+        conn: ConnId,
+        /// Those that are open.
+        open: Lanes,
+    },
+    /// Pass a TCP connection to the data plane, as a [data stream](weft_wire::data_stream). Its end is reported to
+    /// `handle_closed`.
+    InstallStream {
+        /// The connection whose datagrams it carries.
+        conn: ConnId,
+        /// The TCP connection.
+        stream: ConnId,
+        /// What to write before any record.
+        opening: Vec<u8>,
+    },
+    /// Send this connection's frames over a data stream from now on, or over UDP again.
+    Carrier {
+        /// The connection.
+        conn: ConnId,
+        /// The peer at its other end.
+        peer: PeerName,
+        /// The stream; none for UDP.
+        stream: Option<ConnId>,
+    },
     /// Seal this heartbeat for the connection's peer and send it.
     SendHeartbeat {
-        /// The connection.
+        /// The connection, for UDP; or the data stream that it is to take.
         conn: ConnId,
         /// What to send.
         heartbeat: Heartbeat,
@@ -103,7 +136,7 @@ pub enum Event {
         /// What to send.
         heartbeat: Heartbeat,
     },
-    /// Pad this probe to its size, seal it for the connection's peer and send it. If the kernel
+    /// Pad this probe to its size, seal it for the connection's peer and send it on its lane. If the kernel
     /// rejects it as too long, call `handle_too_long`.
     SendProbe {
         /// The connection.
@@ -120,7 +153,7 @@ pub enum Event {
         /// The new size in bytes.
         limit: u16,
     },
-    /// Forget all keys of a connection.
+    /// Forget all keys of a connection, and close its data streams.
     Uninstall {
         /// The connection.
         conn: ConnId,

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use rand_core::Rng;
 use serde::{Deserialize, Serialize};
 use weft_wire::control::{SessionKey, Suite};
+use weft_wire::lane::Lane;
 use weft_wire::packet::ReceiverIndex;
 
 use crate::dialling::backoff::spread;
@@ -61,9 +62,9 @@ impl Keys {
         rng: &mut impl Rng,
         now: Instant,
     ) -> SessionKey {
-        let mut receiver = ReceiverIndex(rng.next_u32());
+        let mut receiver = ReceiverIndex(rng.next_u32()).on(Lane::MAIN);
         while taken(receiver) || self.holds(receiver) {
-            receiver = ReceiverIndex(rng.next_u32());
+            receiver = ReceiverIndex(rng.next_u32()).on(Lane::MAIN);
         }
         if let Some((old, _)) = self.receiving.replace((receiver, now)) {
             self.retiring.push((old, now + OLD_KEY_LIFETIME));

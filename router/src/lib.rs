@@ -18,7 +18,7 @@
 //! | `dialling` | whom to dial, where and when |
 //! | `control`, `ciphers`, `key_rotation` | the control connection, and the cipher and keys that seal frames |
 //! | `neighbours` | our connections, and which peers are worth one |
-//! | `probes` | whether a peer answers over UDP, and how long datagrams to it may be |
+//! | `probes` | whether a peer answers and how well, how long datagrams to it may be, and on which lanes |
 //! | `routing` | who is connected with whom, and the routes that follow |
 //! | `fast_datapath` | which peers the kernel can carry frames to |
 //! | `applicant` | the connection of a new host that redeems an invitation |
@@ -57,5 +57,5 @@ pub use dialling::targets::{ParseTargetError, Target, TargetStatus};
 pub use event::{Application, Event, FastDatapathEvent};
 pub use fast_datapath::{Datapath, DatapathStatus};
 pub use identity::{Identity, PasswordId, Psk, PskError, name_of_key};
-pub use router::{HandedRouter, NetworkSettings, PeerInfo, Router, SendError};
+pub use router::{HandedRouter, NetworkSettings, PeerInfo, Router, SendError, Usage};
 pub use status::{ConnectionState, ConnectionStatus, OwnLink};

@@ -39,8 +39,10 @@ pub struct ConnectionStatus {
     pub peer: Option<(PeerName, Nickname)>,
     /// The cipher that seals its frames, once agreed.
     pub suite: Option<Suite>,
-    /// The UDP round-trip time, once measured.
+    /// The round-trip time, once measured.
     pub rtt: Option<Duration>,
+    /// Whether its frames take a data stream, since UDP does not pass.
+    pub is_over_tcp: bool,
     /// The largest packet that fits one datagram, in bytes, capped at the network's MTU; larger ones are
     /// fragmented.
     pub mtu: Option<u16>,

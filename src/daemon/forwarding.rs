@@ -1,36 +1,42 @@
 //! The peer's side of the data plane: the keys of its connections, and the snapshot that frames are forwarded by.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::{IpAddr, Ipv4Addr};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, TcpStream};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
 use tracing::debug;
 use weft_dataplane::{
-    Activity, ByPeer, Counters, DataPlane, Destinations, Egress, Forwarding, GotResponse, Numbers,
-    PeerRoute, Receiver, Report, Taps, Traffic,
+    Activity, ByPeer, Carrier, Counters, DataPlane, DataStream, Destinations, Forwarding,
+    Leftovers, Numbers, PeerRoute, Receiver, Report, Streams, Taps, Traffic,
 };
 use weft_linux::reconcile::Kernel;
 use weft_linux::tap::Tap;
 use weft_peer::{Input, Now, Peer};
+use weft_router::frames::lanes;
 use weft_router::frames::macs::bindings::BindingView;
 use weft_router::frames::session::{RecvSession, SendSession};
 use weft_router::{ConnId, Event};
 use weft_wire::PeerName;
+use weft_wire::lane::{Lane, Lanes};
 use weft_wire::packet::ReceiverIndex;
 
-use crate::handover::{Sending, Session, Sessions};
+use super::outgoing::Outgoing;
+use crate::handover::{HandedStream, Sending, Session, Sessions, Sockets};
 
 /// The data plane, and what it has for each connection.
 pub(crate) struct Forwarder {
     data: DataPlane,
     /// Keys to seal with towards each connection.
-    sessions: BTreeMap<ConnId, Egress>,
+    outgoing: BTreeMap<ConnId, Outgoing>,
     /// The traffic on each connection, shared across its keys.
     activity: BTreeMap<ConnId, Arc<Activity>>,
     /// What is sent to each peer, in a sparse mesh.
     demand: BTreeMap<PeerName, Arc<Activity>>,
-    /// Replaced only when they change.
+    /// Both are replaced only when they change.
     taps: Arc<Taps>,
+    streams: Arc<Streams>,
     is_stale: bool,
 }
 
@@ -38,7 +44,8 @@ impl Forwarder {
     pub(crate) fn new(data: DataPlane) -> Self {
         Self {
             data,
-            sessions: BTreeMap::new(),
+            outgoing: BTreeMap::new(),
+            streams: Arc::default(),
             activity: BTreeMap::new(),
             demand: BTreeMap::new(),
             taps: Arc::default(),
@@ -47,36 +54,27 @@ impl Forwarder {
     }
 
     /// Starts the data plane, with a predecessor's sessions if there are any.
-    pub(crate) fn start(&mut self, sessions: Sessions, peer: &Peer, kernel: &Kernel) {
-        for Sending {
-            session,
-            remote,
-            source,
-            limit,
-            joins,
-        } in sessions.sending
+    pub(crate) fn start(
+        &mut self,
+        sessions: Sessions,
+        sockets: &Sockets,
+        peer: &Peer,
+        kernel: &Kernel,
+    ) {
+        for sending in sessions.sending {
+            self.resume(sending);
+        }
+        for HandedStream {
+            id,
+            conn,
+            unsent,
+            unread,
+        } in sessions.streams
         {
-            let Session {
-                conn,
-                peer,
-                receiver,
-                state,
-            } = session;
-            if let Some(session) = SendSession::resume(receiver, &state).map(Arc::new) {
-                let activity = self.activity.entry(conn).or_default().clone();
-                self.sessions.insert(
-                    conn,
-                    Egress {
-                        conn,
-                        peer,
-                        session,
-                        remote,
-                        limit,
-                        joins,
-                        activity,
-                    },
-                );
-                self.data.set_source_for(remote, source);
+            let (unsent, unread) = (unsent.0.to_vec(), unread.0.to_vec());
+            if let Some(socket) = sockets.take(&format!("stream {id}")) {
+                // The caller reports the streams that are missing.
+                let _ = self.install_stream(id, conn, socket, Leftovers { unsent, unread });
             }
         }
         for Session {
@@ -97,28 +95,68 @@ impl Forwarder {
         });
     }
 
+    fn resume(&mut self, sending: Sending) {
+        let Session {
+            conn,
+            peer,
+            receiver,
+            state,
+        } = sending.session;
+        let further = Lanes::FURTHER
+            .iter()
+            .map(|lane| receiver.on(lane))
+            .zip(&sending.lanes);
+        let all = [(receiver, &state)].into_iter().chain(further);
+        let sessions = all.map_while(|(receiver, state)| SendSession::resume(receiver, state));
+        let outgoing = Outgoing {
+            peer,
+            sessions: sessions.map(Arc::new).collect(),
+            remote: sending.remote,
+            limit: sending.limit,
+            joins: sending.joins,
+            open: sending.open,
+            stream: sending.stream,
+        };
+        self.outgoing.insert(conn, outgoing);
+        self.data.set_source_for(sending.remote, sending.source);
+    }
+
     /// Ends the data plane, and gives its sessions away.
     pub(super) fn hand_over(&mut self) -> Sessions {
         let numbers = self.data.halt();
-        let sending = self.sessions.values().map(|egress| {
-            let (receiver, state) = egress.session.hand_over();
-            Sending {
+        let sending = self.outgoing.iter().filter_map(|(&conn, outgoing)| {
+            let mut sessions = outgoing.sessions.iter().map(|session| session.hand_over());
+            let (receiver, state) = sessions.next()?;
+            Some(Sending {
                 session: Session {
-                    conn: egress.conn,
-                    peer: egress.peer,
+                    conn,
+                    peer: outgoing.peer,
                     receiver,
                     state,
                 },
-                remote: egress.remote,
-                source: self.data.source_for(egress.remote),
-                limit: egress.limit,
-                joins: egress.joins,
+                remote: outgoing.remote,
+                source: self.data.source_for(outgoing.remote),
+                limit: outgoing.limit,
+                joins: outgoing.joins,
+                lanes: sessions.map(|(_, state)| state).collect(),
+                open: outgoing.open,
+                stream: outgoing.stream,
+            })
+        });
+        let streams = self.streams.values().map(|stream| {
+            let Leftovers { unsent, unread } = stream.take_leftovers();
+            HandedStream {
+                id: stream.id,
+                conn: stream.conn,
+                unsent: unsent.into(),
+                unread: unread.into(),
             }
         });
         Sessions {
             next_flood: numbers.flood,
             next_split: numbers.split,
             sending: sending.collect(),
+            streams: streams.collect(),
             receiving: self.data.map_receivers(
                 |receiver,
                  Receiver {
@@ -139,6 +177,44 @@ impl Forwarder {
     /// The default network's TAP.
     pub(super) fn tap(&self) -> Arc<Tap> {
         self.data.tap().clone()
+    }
+
+    /// The socket of a data stream.
+    pub(super) fn stream(&self, id: ConnId) -> Option<BorrowedFd<'_>> {
+        self.streams.get(&id).map(|stream| stream.as_fd())
+    }
+
+    /// Takes over a TCP connection as a data stream for the frames of `conn`.
+    pub(super) fn install_stream(
+        &mut self,
+        id: ConnId,
+        conn: ConnId,
+        socket: TcpStream,
+        left: Leftovers,
+    ) -> io::Result<()> {
+        let stream = DataStream::new(id, conn, socket, left)?;
+        Arc::make_mut(&mut self.streams).insert(id, Arc::new(stream));
+        self.is_stale = true;
+        Ok(())
+    }
+
+    /// Closes the data stream with this number, or those of this connection.
+    pub(super) fn close_streams(&mut self, which: ConnId) {
+        let streams = self.streams.clone();
+        for stream in streams
+            .values()
+            .filter(|stream| [stream.id, stream.conn].contains(&which))
+        {
+            stream.close();
+            Arc::make_mut(&mut self.streams).remove(&stream.id);
+            self.is_stale = true;
+        }
+    }
+
+    /// A connection's sending side, for a change that the next snapshot is to have.
+    fn change(&mut self, conn: ConnId) -> Option<&mut Outgoing> {
+        self.is_stale = true;
+        self.outgoing.get_mut(&conn)
     }
 
     fn install_receive(
@@ -166,8 +242,8 @@ impl Forwarder {
 
     /// The totals of each connection, with its peer.
     pub(super) fn totals(&self) -> impl Iterator<Item = (PeerName, Traffic)> {
-        let sessions = self.sessions.values();
-        sessions.map(|egress| (egress.peer, egress.activity.traffic()))
+        let all = self.outgoing.iter();
+        all.filter_map(|(conn, outgoing)| Some((outgoing.peer, self.activity.get(conn)?.traffic())))
     }
 
     /// Carries out a router's event; returns what the peer must learn from that, if anything.
@@ -184,60 +260,79 @@ impl Forwarder {
                 remote,
                 limit,
                 joins,
+                has_lanes,
             } => {
-                let session = Arc::new(SendSession::new(key.suite, &key.key, key.receiver));
-                let activity = self.activity.entry(conn).or_default().clone();
-                self.sessions.insert(
+                let keys = lanes::keys(key, has_lanes).into_iter();
+                let sessions = keys.map(|key| SendSession::new(key.suite, &key.key, key.receiver));
+                let before = self.change(conn).map(|old| (old.open, old.stream));
+                let (open, stream) = before.unwrap_or_default();
+                let (sessions, limit) = (sessions.map(Arc::new).collect(), limit.into());
+                self.outgoing.insert(
                     conn,
-                    Egress {
-                        conn,
+                    Outgoing {
                         peer,
-                        session,
+                        sessions,
                         remote,
-                        limit: limit.into(),
+                        limit,
                         joins,
-                        activity,
+                        open,
+                        stream,
                     },
                 );
-                self.is_stale = true;
             }
-            Event::InstallReceive { conn, peer, key } => {
-                self.install_receive(
-                    conn,
-                    peer,
-                    key.receiver,
-                    RecvSession::new(key.suite, &key.key),
-                );
+            Event::InstallReceive {
+                conn,
+                peer,
+                key,
+                has_lanes,
+            } => {
+                for key in lanes::keys(key, has_lanes) {
+                    self.install_receive(
+                        conn,
+                        peer,
+                        key.receiver,
+                        RecvSession::new(key.suite, &key.key),
+                    );
+                }
             }
             Event::RetireReceive { receiver } => self.data.retire(receiver),
-            Event::Remote { conn, addr, .. } => {
-                self.sessions.get_mut(&conn)?.remote = addr;
-                self.is_stale = true;
-            }
+            Event::Remote { conn, addr, .. } => self.change(conn)?.remote = addr,
+            Event::Lanes { conn, open } => self.change(conn)?.open = open,
+            Event::Carrier { conn, stream, .. } => self.change(conn)?.stream = stream,
             Event::Limit { conn, peer, limit } => {
                 debug!(%peer, limit, "the path MTU to a peer has changed");
-                self.sessions.get_mut(&conn)?.limit = limit.into();
-                self.is_stale = true;
+                self.change(conn)?.limit = limit.into();
             }
             Event::SendHeartbeat { conn, heartbeat } => {
-                let egress = self.sessions.get(&conn)?;
-                self.data
-                    .send_heartbeat(&egress.session, egress.remote, heartbeat);
+                let (conn, carrier) = match self.streams.get(&conn) {
+                    Some(stream) => (stream.conn, Carrier::Tcp(stream.clone())),
+                    None => (
+                        conn,
+                        Carrier::Udp(Lane::MAIN, self.outgoing.get(&conn)?.remote),
+                    ),
+                };
+                let session = self.outgoing.get(&conn)?.session(Lane::MAIN)?;
+                self.data.send_heartbeat(session, &carrier, heartbeat);
             }
             Event::PunchHole {
                 conn,
                 to,
                 heartbeat,
-            } => self
-                .data
-                .send_heartbeat(&self.sessions.get(&conn)?.session, to, heartbeat),
+            } => {
+                let session = self.outgoing.get(&conn)?.session(Lane::MAIN)?;
+                self.data
+                    .send_heartbeat(session, &Carrier::Udp(Lane::MAIN, to), heartbeat);
+            }
             Event::SendProbe { conn, probe } => {
-                let egress = self.sessions.get(&conn)?;
-                let is_sent = self.data.send_probe(&egress.session, egress.remote, probe);
+                let outgoing = self.outgoing.get(&conn)?;
+                let is_sent =
+                    self.data
+                        .send_probe(outgoing.session(probe.lane)?, outgoing.remote, probe);
                 return (!is_sent).then_some(Input::TooLong(conn, probe.size));
             }
             Event::Uninstall { conn } => {
-                self.sessions.remove(&conn);
+                self.close_streams(conn);
+                self.outgoing.remove(&conn);
                 self.activity.remove(&conn);
                 self.data.uninstall(conn);
                 self.is_stale = true;
@@ -260,6 +355,9 @@ impl Forwarder {
                 Input::TooLong(conn, u16::try_from(size).unwrap_or(u16::MAX)),
                 now,
             ),
+            Report::Closed { stream, error } => {
+                peer.handle(Input::Closed(stream, error.to_string()), now)
+            }
             Report::RekeyDue { conn } => peer.handle(Input::RekeyDue(conn), now),
             Report::Seen(sighting) => {
                 peer.handle(
@@ -271,12 +369,12 @@ impl Forwarder {
         }
     }
 
-    /// Where frames were sent since the last call, and whether anything came back.
+    /// How connections were used since the last call, and where frames were sent.
     pub(super) fn traffic(&self) -> Vec<Input> {
-        let traffic = self.activity.iter().filter_map(|(conn, activity)| {
-            let GotResponse(was_answered) = activity.take()?;
-            Some(Input::Traffic(*conn, was_answered))
-        });
+        let traffic = self
+            .activity
+            .iter()
+            .filter_map(|(conn, activity)| Some(Input::Traffic(*conn, activity.take()?)));
         let demand = self
             .demand
             .iter()
@@ -297,8 +395,11 @@ impl Forwarder {
         let (router, macs, config) = (peer.mesh().router(), peer.mesh().macs(), peer.config());
         let (links, routes) = (router.own_links(), router.routes());
         let (mut sessions, mut neighbours) = (HashMap::new(), ByPeer::default());
-        for (&conn, egress) in &self.sessions {
-            let egress = Arc::new(egress.clone());
+        for (&conn, outgoing) in &self.outgoing {
+            let activity = self.activity.entry(conn).or_default();
+            let Some(egress) = outgoing.egress(conn, activity, &self.streams).map(Arc::new) else {
+                continue;
+            };
             if links.get(&egress.peer).is_some_and(|link| link.established) {
                 neighbours.insert(egress.peer, egress.clone());
             }
@@ -343,6 +444,7 @@ impl Forwarder {
             neighbours,
             sessions,
             taps: self.taps.clone(),
+            streams: self.streams.clone(),
             big_tcp: big_tcp_destinations(peer),
         });
     }

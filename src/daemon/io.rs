@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tracing::debug;
+use weft_dataplane::Leftovers;
 use weft_engines::attach::find;
 use weft_linux::reconcile::Kernel;
 use weft_peer::{Answer, Effect, Ended, Failure, Input, Peer, Ticket};
@@ -139,7 +140,26 @@ impl Io {
                     .err()
                     .map(|full| self.close(conn, full.to_string()));
             }
-            RouterEvent::Close { conn } => self.streams.close(conn),
+            RouterEvent::InstallStream {
+                conn,
+                stream,
+                opening,
+            } => {
+                let left = Leftovers {
+                    unsent: opening,
+                    unread: Vec::new(),
+                };
+                let socket = self.streams.detach(stream);
+                let installed = socket
+                    .and_then(|socket| self.forwarder.install_stream(stream, conn, socket, left));
+                return installed
+                    .err()
+                    .map(|error| Input::Closed(stream, error.to_string()));
+            }
+            RouterEvent::Close { conn } => {
+                self.streams.close(conn);
+                self.forwarder.close_streams(conn);
+            }
             event => return self.forwarder.execute(event),
         }
         None

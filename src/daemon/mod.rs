@@ -6,6 +6,7 @@
 mod forwarding;
 mod handle;
 mod io;
+mod outgoing;
 pub(crate) mod settings;
 pub(crate) mod streams;
 mod succession;

@@ -50,6 +50,7 @@ struct Stream {
     writer: mpsc::UnboundedSender<Vec<u8>>,
     queued: Arc<AtomicUsize>,
     reader: JoinHandle<()>,
+    writing: JoinHandle<()>,
     /// This host's address.
     local: Option<IpAddr>,
 }
@@ -114,7 +115,7 @@ impl Streams {
         let (writer, queue) = mpsc::unbounded_channel();
         let queued = Arc::new(AtomicUsize::new(0));
         let reader = tokio::spawn(read_all(conn, socket.clone(), self.inputs.clone()));
-        tokio::spawn(write_all(socket.clone(), queue, queued.clone()));
+        let writing = tokio::spawn(write_all(socket.clone(), queue, queued.clone()));
         self.open.insert(
             conn,
             Stream {
@@ -122,6 +123,7 @@ impl Streams {
                 writer,
                 queued,
                 reader,
+                writing,
                 local,
             },
         );
@@ -162,6 +164,13 @@ impl Streams {
         local
             .filter(|(_, ip)| !*known.entry(*ip).or_insert_with(|| is_here(*ip)))
             .collect()
+    }
+
+    /// Gives a stream away without ending it. What is queued is not sent.
+    pub(crate) fn detach(&mut self, conn: ConnId) -> io::Result<std::net::TcpStream> {
+        let stream = self.open.remove(&conn).ok_or(io::ErrorKind::NotConnected)?;
+        stream.writing.abort();
+        Ok(stream.socket.as_fd().try_clone_to_owned()?.into())
     }
 
     /// Ends a stream or a dial; what is queued is still sent, for a short while.

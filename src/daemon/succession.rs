@@ -94,18 +94,24 @@ impl Daemon {
             let queues = tap.descriptors().enumerate();
             all.extend(queues.map(|(queue, fd)| (format!("tap {queue:03} {network}"), fd)));
         }
-        let streams = peer
-            .streams()
-            .filter_map(|conn| Some((format!("stream {conn}"), self.io.streams.flushed(conn)?)));
+        let streams = peer.streams().filter_map(|conn| {
+            let socket = self
+                .io
+                .streams
+                .flushed(conn)
+                .or(self.io.forwarder.stream(conn))?;
+            Some((format!("stream {conn}"), socket))
+        });
         all.extend(streams);
         successor.offer(peer, all, now)
     }
 
     /// Goes on with a predecessor's sessions and `streams`. Those of them that are not among the sockets are lost.
-    pub(crate) fn take_over(&mut self, sessions: Sessions, streams: Vec<ConnId>) {
+    pub(crate) fn take_over(&mut self, sessions: Sessions, mut streams: Vec<ConnId>) {
         self.io
             .forwarder
-            .start(sessions, &self.peer, &self.io.kernel);
+            .start(sessions, &self.io.sockets, &self.peer, &self.io.kernel);
+        streams.retain(|conn| self.io.forwarder.stream(*conn).is_none());
         for conn in streams {
             let stream = self
                 .io

@@ -35,6 +35,8 @@ use weft_peer::Handover;
 use weft_router::ConnId;
 use weft_router::frames::session::HandedSession;
 use weft_wire::PeerName;
+use weft_wire::handover::Bytes;
+use weft_wire::lane::Lanes;
 use weft_wire::packet::ReceiverIndex;
 
 pub(crate) use self::predecessor::{Predecessor, PredecessorGone};
@@ -72,6 +74,17 @@ pub(crate) struct Sessions {
     pub(crate) next_split: u32,
     pub(crate) sending: Vec<Sending>,
     pub(crate) receiving: Vec<Session>,
+    #[serde(default)]
+    pub(crate) streams: Vec<HandedStream>,
+}
+
+/// A data stream, with its bytes that are in no kernel buffer.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct HandedStream {
+    pub(crate) id: ConnId,
+    pub(crate) conn: ConnId,
+    pub(crate) unsent: Bytes,
+    pub(crate) unread: Bytes,
 }
 
 /// One direction of a connection's frames.
@@ -91,6 +104,14 @@ pub(crate) struct Sending {
     pub(crate) source: Option<IpAddr>,
     pub(crate) limit: usize,
     pub(crate) joins: bool,
+    /// The sessions of the further lanes, in order, and which of these are open.
+    #[serde(default)]
+    pub(crate) lanes: Vec<HandedSession>,
+    #[serde(default)]
+    pub(crate) open: Lanes,
+    /// The data stream that frames take.
+    #[serde(default)]
+    pub(crate) stream: Option<ConnId>,
 }
 
 #[cfg(test)]

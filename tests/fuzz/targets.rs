@@ -211,6 +211,7 @@ fn message_corpus() -> Vec<Vec<u8>> {
     };
     let probe = Probe {
         reply: false,
+        lane: weft_wire::lane::Lane::new(3),
         size: 140,
         number: 6,
     };
@@ -291,6 +292,7 @@ fn control_corpus() -> Vec<Vec<u8>> {
         Control::Routed(routed),
         Control::Relayed(relayed),
         Control::Ready(true),
+        Control::StreamTicket(weft_wire::data_stream::Ticket(7)),
         Control::Introduction(Introduction {
             certificate: vec![1, 2, 3],
             settings: vec![("mtu".to_owned(), "1376".to_owned())],

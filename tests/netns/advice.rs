@@ -116,7 +116,7 @@ nft add rule inet other in udp dport 6783 drop";
     lab.ok("host2", &["weft", "launch", "host1"]);
     eventually("a host that gets no datagrams warns", SOON, || {
         let warnings = lab.report("host2").warnings;
-        let says = |w: &String| w.starts_with("host1 is not connected") && w.contains("UDP");
+        let says = |w: &String| w.contains("host1") && w.contains("open UDP port 6783");
         ensure(warnings.iter().any(says), format!("{warnings:?}"))
     });
     // A service has nothing but its log to say it in.

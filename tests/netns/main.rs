@@ -17,6 +17,7 @@ mod advice;
 mod alerts;
 mod api_objects;
 mod api_server;
+mod best_path;
 mod breakages;
 mod callers;
 #[path = "../policies/cases.rs"]

@@ -185,6 +185,8 @@ impl Member {
         self.router.handle_timeout(now);
         while let Some(event) = self.router.poll_event() {
             match event {
+                // It answers no heartbeat, and so is offered a data stream.
+                Event::Dial { .. } if self.stream.is_some() => {}
                 Event::Dial { conn, .. } => {
                     let Ok(stream) = TcpStream::connect_timeout(&self.to, JOIN_TIMEOUT) else {
                         return false;

@@ -456,6 +456,7 @@ mod tests {
             peer: Some(peer(to)),
             nickname: Some(format!("host{to}")),
             overlay: Some(Overlay::Udp),
+            over_tcp: false,
             encrypted: None,
             cipher: None,
             rtt_us: Some(400),

@@ -89,7 +89,7 @@ struct Host {
     /// `self`, `up`, `down` or `connecting`.
     state: &'static str,
     address: Option<String>,
-    /// `encrypted`, `fastdp` or `via HOST`.
+    /// `encrypted`, `encrypted over TCP`, `fastdp` or `via HOST`.
     transport: Option<String>,
     rtt_us: Option<u64>,
     mtu: Option<u16>,
@@ -160,6 +160,7 @@ fn host(router: &Router, id: PeerName, reach: Reach) -> Host {
 pub(super) fn transport(connection: &Connection) -> &'static str {
     match connection.overlay {
         Some(Overlay::Fastdp) => "fastdp",
+        Some(Overlay::Udp) | None if connection.over_tcp => "encrypted over TCP",
         Some(Overlay::Udp) | None => "encrypted",
     }
 }

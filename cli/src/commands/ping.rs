@@ -277,6 +277,18 @@ fn path(report: &Report, peer: PeerName, reach: Reach) -> anyhow::Result<Path> {
             way += &format!(", frames up to {mtu} bytes unsplit");
         }
     }
+    // Why the path is slower than it could be, or not the direct one.
+    let flaw = links(peer)
+        .find(is_up)
+        .filter(|link| link.over_tcp || next_hop != Some(peer));
+    if let Some(link) = flaw {
+        let why = match link.info.as_str() {
+            "" => "the direct path is slower, or loses packets",
+            info => info,
+        };
+        text += &format!("; {why}");
+        way += &format!("; {why}");
+    }
     Ok(Path { text, way })
 }
 

@@ -391,7 +391,11 @@ fn live(connection: &Connection) -> String {
         connection.state == ConnectionState::Established || connection.encrypted.is_some();
     if let Some(overlay) = connection.overlay.filter(|_| carries) {
         let sealed = connection.encrypted.map_or("unencrypted", |_| "encrypted");
-        let overlay = overlay.to_string();
+        let overlay = if connection.over_tcp {
+            "tcp"
+        } else {
+            overlay.label()
+        };
         text.push_str(&format!("{sealed:<11} {overlay:<6} "));
     }
     text.extend(other_end(connection));

@@ -1,15 +1,23 @@
-//! Tracks whether frames were recently sent to a neighbour and whether it sent anything back, to distinguish a broken
-//! path from an idle one. Also counts the traffic, for the metrics.
+//! Tracks how a connection is used, so that the control side can tell a broken path from an idle one. Also counts the
+//! traffic, for the metrics.
 //!
 //! Invariant: the data-plane threads write a flag only if it is not set, so a busy connection costs them one read.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use weft_router::Usage;
+use weft_wire::lane::{Lane, Lanes};
 
 /// Traffic on one connection since the last check.
 #[derive(Debug, Default)]
 pub struct Activity {
     sent: AtomicBool,
     received: AtomicBool,
+    /// The lanes that frames belonged on.
+    lanes: AtomicU8,
+    /// The totals at the last check, and whether frames were sent before it.
+    checked: Mutex<(Traffic, bool)>,
     /// Checks until the path counts as lossless again.
     lossy: AtomicU8,
     sent_bytes: OwnLine<AtomicU64>,
@@ -32,7 +40,7 @@ struct Arrivals {
 }
 
 /// The totals of one connection. A packet is what is sealed at once, in one datagram or several.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Traffic {
     /// Bytes of the datagrams that were sent.
     pub sent_bytes: u64,
@@ -58,11 +66,22 @@ pub(super) enum Sending {
 
 /// At two checks a second, half a minute.
 const LOSSY_CHECKS: u8 = 60;
+/// Bytes between two checks that can fill the queue of a slow path: 1 Mbit/s.
+const BUSY: u64 = 64 * 1024;
+/// TCP loses fewer than one in so many packets to congestion of its own making.
+const SUSPICIOUS: u64 = 50;
 
 impl Activity {
     /// Frames were sent.
     pub(super) fn note_sent(&self) {
         note(&self.sent);
+    }
+
+    /// A frame belongs on this lane.
+    pub(super) fn note_lane(&self, lane: Lane) {
+        if !Lanes(self.lanes.load(Ordering::Relaxed)).contains(lane) {
+            self.lanes.fetch_or(Lanes::of(lane).0, Ordering::Relaxed);
+        }
     }
 
     /// Datagrams of so many bytes were sent.
@@ -73,13 +92,7 @@ impl Activity {
     /// An authentic packet was received, whose counter is `ahead` of the newest one before it.
     pub(super) fn note_received(&self, bytes: usize, ahead: u64) {
         note(&self.received);
-        // One thread receives from a neighbour, so plain writes do, and cost no lock for each packet.
-        let add = |total: &AtomicU64, more| {
-            total.store(
-                total.load(Ordering::Relaxed).wrapping_add(more),
-                Ordering::Relaxed,
-            );
-        };
+        let add = |total: &AtomicU64, more| total.fetch_add(more, Ordering::Relaxed);
         add(&self.arrivals.0.bytes, bytes as u64);
         add(&self.arrivals.0.packets, 1);
         add(&self.arrivals.0.expected, ahead);
@@ -121,24 +134,29 @@ impl Activity {
         }
     }
 
-    /// Whether the neighbour sent anything since the last call; `None` if no frames were sent to it.
-    pub fn take(&self) -> Option<GotResponse> {
+    /// The usage since the last call; `None` if there was none to speak of.
+    pub fn take(&self) -> Option<Usage> {
         let fewer = |left: u8| Some(left.saturating_sub(1));
         let _ = self
             .lossy
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer);
         let received = self.received.swap(false, Ordering::Relaxed);
-        let sent = self.sent.swap(false, Ordering::Relaxed);
-        sent.then_some(GotResponse(received))
+        let (now, sent) = (self.traffic(), self.sent.swap(false, Ordering::Relaxed));
+        let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        let (before, had_sent) = std::mem::replace(&mut *checked, (now, sent));
+        let bytes = |at: Traffic| at.sent_bytes + at.received_bytes;
+        let lost = now.lost_packets - before.lost_packets;
+        let usage = Usage {
+            // A host that only replies falls silent together with the path.
+            is_unanswered: (sent || had_sent) && !received,
+            is_lossy: lost.saturating_mul(SUSPICIOUS)
+                > now.received_packets - before.received_packets,
+            is_busy: bytes(now) - bytes(before) >= BUSY,
+            lanes: Lanes(self.lanes.swap(0, Ordering::Relaxed)),
+        };
+        (sent || usage != Usage::default()).then_some(usage)
     }
 }
-
-/// Whether a neighbour that frames were sent to has sent anything back.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct GotResponse(
-    /// True if it has.
-    pub bool,
-);
 
 fn note(flag: &AtomicBool) {
     if !flag.load(Ordering::Relaxed) {
@@ -187,10 +205,26 @@ mod tests {
         activity.note_received(100, 1);
         assert_eq!(activity.take(), None, "nobody waits for an answer");
         activity.note_sent();
-        assert_eq!(activity.take(), Some(GotResponse(false)));
+        let unanswered = Usage {
+            is_unanswered: true,
+            ..Usage::default()
+        };
+        assert_eq!(
+            [(); 3].map(|()| activity.take()),
+            [Some(unanswered), Some(unanswered), None]
+        );
         activity.note_sent();
-        activity.note_received(100, 1);
-        assert_eq!(activity.take(), Some(GotResponse(true)));
-        assert_eq!(activity.take(), None);
+        activity.note_lane(Lane::new(2));
+        activity.note_received(100_000, 2);
+        let (is_lossy, is_busy, lanes) = (true, true, Lanes(4));
+        assert_eq!(
+            activity.take(),
+            Some(Usage {
+                is_unanswered: false,
+                is_lossy,
+                is_busy,
+                lanes
+            })
+        );
     }
 }

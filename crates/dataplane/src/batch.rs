@@ -1,13 +1,13 @@
 //! A batch of outgoing datagrams, sealed in the buffer they are sent from. Frames that are too long for the path are
 //! fragmented.
 //!
-//! Invariant: all datagrams are for one neighbour, and all but the last have the same length. A datagram that does not
+//! Invariant: all datagrams are for one lane of one neighbour, and all but the last have the same length. A datagram that does not
 //! fit the batch flushes it first, so datagrams leave in order, whatever their destination.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use weft_linux::datagrams::{MAX_TRAIN, MAX_TRAIN_BYTES, send_train};
+use weft_linux::datagrams::{MAX_TRAIN, MAX_TRAIN_BYTES};
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::fragment::Split;
 use weft_router::frames::offload::Segmenter;
@@ -243,9 +243,7 @@ impl Batch {
 /// Sends consecutive datagrams of `size` bytes without blocking; what the socket has no room for is dropped.
 fn send(shared: &Shared, egress: &Egress, train: &[u8], size: usize) {
     let (counters, conn) = (&shared.counters, egress.conn);
-    let path_to = shared.sources.path_to(egress.remote);
-    let sent = send_train(&shared.socket, train, size, path_to);
-    add(&counters.datagrams_sent, sent.datagrams);
+    let sent = shared.transmit(&egress.carrier, train, size, false);
     if sent.singly {
         add(&counters.gso_fallbacks, 1);
     }
@@ -253,9 +251,6 @@ fn send(shared: &Shared, egress: &Egress, train: &[u8], size: usize) {
         counters.drop(DropReason::DatagramTooLong, sent.too_long);
         shared.report(Report::TooLong { conn, size });
     }
-    let count = train.len().div_ceil(size.max(1));
-    let failed = count.saturating_sub(sent.datagrams + sent.too_long);
-    counters.drop(DropReason::SendFailed, failed);
     egress.activity.note_sent();
     egress.activity.count_sent(train.len());
     if egress.session.needs_rekey() {
@@ -283,7 +278,8 @@ pub(super) mod tests {
     use weft_wire::{MacAddr, Network, PeerName};
 
     use super::*;
-    use crate::{Activity, Forwarding, Sighting};
+    use crate::{Activity, Carrier, Forwarding, Sighting};
+    use weft_wire::lane::Lane;
 
     /// Nobody answers who has the neighbour's address, so what is sent there stays in the socket's buffer.
     #[test]
@@ -378,7 +374,8 @@ pub(super) mod tests {
         let first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
         let (reports, reported) = mpsc::channel(10);
         let tap = Tap::attach("weft-tap").unwrap();
-        let shared = Shared::new(tap.into(), socket, first, Default::default(), reports).unwrap();
+        let shared =
+            Shared::new(tap.into(), vec![socket], first, Default::default(), reports).unwrap();
         (shared, reported)
     }
 
@@ -391,7 +388,8 @@ pub(super) mod tests {
                 &[7; 32],
                 ReceiverIndex(1),
             )),
-            remote: remote.parse().unwrap(),
+            carrier: Carrier::Udp(Lane::MAIN, remote.parse().unwrap()),
+            lanes: Vec::new(),
             limit: 1472,
             joins: true,
             activity: Arc::new(Activity::default()),

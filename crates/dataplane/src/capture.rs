@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::fd::AsFd;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use weft_linux::datagrams::frames_per_train;
 use weft_linux::priority;
 use weft_linux::tap::{Queue, Tap, is_gone};
-use weft_linux::taps::Taps;
+use weft_linux::wait::Wait;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::offload::{Resegmenter, Segmenter, unpadded};
 use weft_wire::Network;
@@ -181,8 +182,8 @@ impl<'a> Loop<'a> {
         buffer: &mut FrameBuffer,
         forwarding: &mut Snapshot<'_>,
     ) -> Ended {
-        let taps = networks.iter().map(|(_, tap)| *tap);
-        let mut taps = Taps::new(taps, &self.shared.waker);
+        let taps = networks.iter().map(|(_, tap)| tap.queue().as_fd());
+        let mut taps = Wait::new(taps, &self.shared.waker);
         loop {
             let woken = taps.wait(until);
             for (_, from) in taps.ready().zip(networks).filter(|(ready, _)| *ready) {

@@ -10,7 +10,7 @@ use weft_router::frames::offload::{
     Coalesced, Coalescer, Partial, Segmenter, checksum_place, super_frame_header,
 };
 use weft_router::frames::switch::{self, Flooded, Received};
-use weft_wire::message::{FloodHeader, Message, UNICAST_LEN, UnicastHeader};
+use weft_wire::message::{FloodHeader, Message, UnicastHeader};
 use weft_wire::{Frame, Network, PeerName};
 
 use super::batch::Batch;
@@ -135,7 +135,11 @@ impl<'a> Delivery<'a> {
                 } = header;
                 self.deliver(&frame, unfinished, network, source, forwarding)
             }
-            Received::Relay => self.relay(header, UnicastHeader::emit, bytes, forwarding),
+            Received::Relay => {
+                let (egress, header) = onward(header, forwarding)?;
+                self.pass(egress.for_frame(bytes), &header.emit(), bytes);
+                Ok(())
+            }
         }
     }
 
@@ -148,7 +152,9 @@ impl<'a> Delivery<'a> {
         match switch::decide_route(&header, forwarding.us) {
             Received::Drop(reason) => Err(reason),
             Received::Relay => {
-                self.relay(header, UnicastHeader::emit_tunnelled, sealed, forwarding)
+                let (egress, header) = onward(header, forwarding)?;
+                self.pass(egress, &header.emit_tunnelled(), sealed);
+                Ok(())
             }
             Received::Deliver => {
                 let mut buffer = std::mem::take(&mut self.opened);
@@ -163,21 +169,6 @@ impl<'a> Delivery<'a> {
                 done
             }
         }
-    }
-
-    /// Sends what follows a header on towards its destination.
-    fn relay(
-        &mut self,
-        header: UnicastHeader,
-        emit: fn(UnicastHeader) -> [u8; UNICAST_LEN],
-        bytes: &[u8],
-        forwarding: &Forwarding,
-    ) -> Result<(), DropReason> {
-        let path_to = forwarding.peer_routes.get(&header.destination);
-        let egress = &path_to.ok_or(DropReason::NoRoute)?.egress;
-        let hops = header.hops.saturating_sub(1);
-        self.pass(egress, &emit(UnicastHeader { hops, ..header }), bytes);
-        Ok(())
     }
 
     /// Relays a super-frame, or returns it if it is for this host.
@@ -205,13 +196,10 @@ impl<'a> Delivery<'a> {
                 }))
             }
             Received::Relay => {
-                let path_to = forwarding.peer_routes.get(&header.destination);
-                let egress = &path_to.ok_or(DropReason::NoRoute)?.egress;
+                let (egress, header) = onward(header, forwarding)?;
                 add(&self.shared.counters.frames_relayed, segmenter.frames());
-                let hops = header.hops.saturating_sub(1);
-                let header = UnicastHeader { hops, ..header };
                 self.relay
-                    .push_frames(self.shared, egress, header, segmenter);
+                    .push_frames(self.shared, egress.for_frame(bytes), header, segmenter);
                 Ok(None)
             }
         }
@@ -316,6 +304,19 @@ impl<'a> Delivery<'a> {
     pub(super) fn release(&mut self, held: &mut Held<'_>, forwarding: &Forwarding) {
         self.injector.release(held, forwarding);
     }
+}
+
+/// The next hop of a message that is relayed, and its header from here on.
+fn onward(
+    header: UnicastHeader,
+    forwarding: &Forwarding,
+) -> Result<(&Arc<Egress>, UnicastHeader), DropReason> {
+    let route = forwarding.peer_routes.get(&header.destination);
+    let hops = header.hops.saturating_sub(1);
+    Ok((
+        &route.ok_or(DropReason::NoRoute)?.egress,
+        UnicastHeader { hops, ..header },
+    ))
 }
 
 #[cfg(test)]

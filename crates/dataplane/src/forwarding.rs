@@ -1,13 +1,14 @@
 //! The forwarding snapshot: built by the control side, immutable for the data-plane threads.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Cache};
 use foldhash::fast::RandomState;
 use weft_linux::tap::Tap;
 use weft_router::ConnId;
+use weft_router::frames::lanes::lane_of;
 use weft_router::frames::macs::bindings::{BindingView, answer};
 use weft_router::frames::macs::table::MacView;
 use weft_router::frames::session::SendSession;
@@ -17,12 +18,16 @@ use weft_wire::resolution::Answer;
 use weft_wire::{Frame, MacAddr, Network, PeerName};
 
 use super::activity::Activity;
+use super::{Carrier, DataStream};
 
 /// A map that is read for every frame, hence the fast hash.
 pub type ByPeer<T> = HashMap<PeerName, T, RandomState>;
 
 /// The TAPs of this host's non-default networks.
 pub type Taps = BTreeMap<Network, Arc<Tap>>;
+
+/// The data streams, by their numbers.
+pub type Streams = BTreeMap<ConnId, Arc<DataStream>>;
 
 /// Interfaces of local containers, each with one of its addresses.
 pub type Destinations = HashSet<(Network, MacAddr, Ipv4Addr), RandomState>;
@@ -36,14 +41,29 @@ pub struct Egress {
     pub peer: PeerName,
     /// The session that seals the datagrams.
     pub session: Arc<SendSession>,
-    /// The destination address.
-    pub remote: SocketAddr,
+    /// The path that they take.
+    pub carrier: Carrier,
     /// The largest datagram for this path, in bytes.
     pub limit: usize,
     /// Whether the peer reassembles packets from pieces and accepts super-frames.
     pub joins: bool,
     /// Whether the connection is in use and alive.
     pub activity: Arc<Activity>,
+    /// The same for each further lane that is open, by number; empty if the path has none.
+    pub lanes: Vec<Option<Arc<Egress>>>,
+}
+
+impl Egress {
+    /// The lane of this frame's flow if that is open, or else this one.
+    pub(super) fn for_frame<'a>(self: &'a Arc<Self>, frame: &[u8]) -> &'a Arc<Self> {
+        if self.lanes.is_empty() {
+            return self;
+        }
+        let lane = lane_of(frame);
+        self.activity.note_lane(lane);
+        let open = self.lanes.get(usize::from(lane.number()));
+        open.and_then(Option::as_ref).unwrap_or(self)
+    }
 }
 
 /// The route to one peer.
@@ -78,6 +98,8 @@ pub struct Forwarding {
     pub sessions: HashMap<ConnId, Arc<Egress>>,
     /// The TAPs of this host's non-default networks; the map is replaced only when they change.
     pub taps: Arc<Taps>,
+    /// The data streams; this map too is replaced only when they change.
+    pub streams: Arc<Streams>,
     /// Who gets TCP packets of more than 64 KiB. On the way to anybody else the kernel would segment them again.
     pub big_tcp: Destinations,
 }
@@ -100,6 +122,7 @@ impl Forwarding {
             neighbours: ByPeer::default(),
             sessions: HashMap::default(),
             taps: Arc::default(),
+            streams: Arc::default(),
             big_tcp: Destinations::default(),
         }
     }

@@ -164,10 +164,13 @@ impl Incoming {
             .map_err(|_| DropReason::MalformedPacket)
     }
 
-    /// Discards incomplete packets and messages that have timed out.
+    /// Discards incomplete packets and messages that have timed out, and buffers that are not in use.
     pub(super) fn expire(&mut self, now: Instant) {
         for pieces in self.packets.iter_mut().chain(&mut self.messages) {
             pieces.expire(now);
+        }
+        for pieces in [&mut self.packets, &mut self.messages] {
+            pieces.take_if(|pieces| pieces.is_unused(now));
         }
     }
 

@@ -4,6 +4,7 @@
 //!  bridge ─ TAP ─▶ capture ─ decide ─ segment ─ seal ─▶ UDP      (threads "weft-capture")
 //!  further TAPs ─▶ the same, one thread for all                  (thread "weft-networks")
 //!  bridge ◀─ TAP ─ inject ◀─ coalesce ◀─ decide ◀─ open ◀─ UDP   (threads "weft-receive", relay too)
+//!                                 the same, one thread for all ◀─ TCP   (thread "weft-streams")
 //! ```
 //!
 //! The control side owns all state. The loops read an immutable [`Forwarding`] snapshot, which the control side
@@ -12,7 +13,7 @@
 //!
 //! Each queue of the default network's TAP has a thread that blocks in the read, which is fastest; one more thread
 //! polls the TAPs of all other networks. There are as many sockets as queues, each with a thread. The kernel spreads
-//! flows over the queues and neighbours over the sockets, so each flow stays in order.
+//! flows over the queues, and the lanes of neighbours over the sockets, so each flow stays in order.
 //!
 //! Both loops batch: a super-frame gets one forwarding decision and is sent in one system call, and frames that arrive
 //! together are written to the TAP together. Short frames that arrive singly are forwarded before the next read. On the
@@ -26,6 +27,8 @@
 mod activity;
 mod batch;
 mod capture;
+mod carrier;
+mod data_stream;
 mod deliver;
 mod exchange;
 mod forwarding;
@@ -56,21 +59,22 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use dashmap::DashSet;
 use tokio::sync::mpsc;
-use weft_linux::datagrams::send_from;
 use weft_linux::tap::Tap;
-use weft_linux::taps::Waker;
-use weft_linux::udp::is_too_long;
+use weft_linux::wait::Waker;
 use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
 use weft_router::frames::macs::table::Location;
 use weft_router::frames::session::SendSession;
-use weft_wire::message::{HEARTBEAT_LEN, Heartbeat, PROBE_LEN, Probe};
-use weft_wire::packet::{HEADER_LEN, OVERHEAD, ReceiverIndex, TAG_LEN};
+use weft_wire::lane::Lane;
+use weft_wire::message::{Heartbeat, PROBE_LEN, Probe};
+use weft_wire::packet::{HEADER_LEN, OVERHEAD, ReceiverIndex};
 use weft_wire::{MacAddr, Network};
 
-pub use activity::{Activity, GotResponse, Traffic};
-pub use forwarding::{ByPeer, Destinations, Egress, Forwarding, PeerRoute, Taps};
+pub use activity::{Activity, Traffic};
+pub use carrier::{Carrier, UdpSockets};
+pub use data_stream::{DataStream, Leftovers, STREAM_LIMIT};
+pub use forwarding::{ByPeer, Destinations, Egress, Forwarding, PeerRoute, Streams, Taps};
 pub use incoming::Receiver;
 use loan::Loan;
 use receivers::Receivers;
@@ -95,7 +99,7 @@ pub enum Report {
     Seen(Sighting),
     /// An authentic heartbeat.
     Heartbeat {
-        /// The connection.
+        /// The data stream that it came over, or else the connection.
         conn: ConnId,
         /// Where it came from.
         from: SocketAddr,
@@ -115,6 +119,13 @@ pub enum Report {
         conn: ConnId,
         /// The size in bytes.
         size: usize,
+    },
+    /// A data stream has ended.
+    Closed {
+        /// The stream.
+        stream: ConnId,
+        /// Why.
+        error: io::Error,
     },
     /// A session has reached its key's usage limit.
     RekeyDue {
@@ -151,8 +162,8 @@ pub struct DataPlane {
 
 /// State shared by both loops and the control side.
 struct Shared {
-    /// The socket that all threads send on.
-    socket: UdpSocket,
+    /// The socket of each lane.
+    lanes: Vec<UdpSocket>,
     /// The default network's.
     tap: Arc<Tap>,
     phase: Arc<Phase>,
@@ -160,6 +171,8 @@ struct Shared {
     loans: Box<[Loan]>,
     /// Wakes the thread that polls the other networks' TAPs when that set changes.
     waker: Waker,
+    /// Wakes the thread that polls the data streams when that set changes, or one has bytes waiting.
+    streams_waker: Waker,
     forwarding: ArcSwap<Forwarding>,
     receivers: Receivers,
     sources: Sources,
@@ -246,17 +259,19 @@ impl DataPlane {
     /// A thread cannot be started, or there are no descriptors left.
     pub fn new(
         tap: Arc<Tap>,
-        sockets: Vec<UdpSocket>,
+        sockets: UdpSockets,
         first: Forwarding,
     ) -> io::Result<(Self, mpsc::Receiver<Report>)> {
         let (reports, reported) = mpsc::channel(MAX_REPORTS);
         let mut threads = Threads::default();
-        let sender = sockets
-            .first()
-            .ok_or(io::ErrorKind::InvalidInput)?
-            .try_clone()?;
-        let shared = Arc::new(Shared::new(tap, sender, first, threads.phase(), reports)?);
-        for (queue, socket) in sockets.into_iter().enumerate() {
+        let shared = Arc::new(Shared::new(
+            tap,
+            sockets.lanes,
+            first,
+            threads.phase(),
+            reports,
+        )?);
+        for (queue, socket) in sockets.receiving.into_iter().enumerate() {
             socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
             let (capture, receive) = (shared.clone(), shared.clone());
             threads.spawn("weft-capture", move || capture::run(&capture, queue))?;
@@ -266,6 +281,8 @@ impl DataPlane {
         }
         let networks = shared.clone();
         threads.spawn("weft-networks", move || capture::run_further(&networks))?;
+        let streams = shared.clone();
+        threads.spawn("weft-streams", move || receive::run_streams(&streams))?;
         Ok((Self { shared, threads }, reported))
     }
 
@@ -307,10 +324,13 @@ impl DataPlane {
 
     /// Replaces the forwarding snapshot.
     pub fn set_forwarding(&self, forwarding: Forwarding) {
-        let taps = forwarding.taps.clone();
+        let (taps, streams) = (forwarding.taps.clone(), forwarding.streams.clone());
         let before = self.shared.forwarding.swap(Arc::new(forwarding));
         if !Arc::ptr_eq(&before.taps, &taps) {
             self.shared.waker.wake();
+        }
+        if !Arc::ptr_eq(&before.streams, &streams) {
+            self.shared.streams_waker.wake();
         }
     }
 
@@ -319,9 +339,11 @@ impl DataPlane {
         self.shared.receivers.insert(index, receiver);
     }
 
-    /// Stops accepting datagrams with this receiver index.
+    /// Stops accepting datagrams with this receiver index, or that of another lane of its key.
     pub fn retire(&self, index: ReceiverIndex) {
-        self.shared.receivers.remove(|other, _| other == index);
+        self.shared
+            .receivers
+            .remove(|other, _| other.on(Lane::MAIN) == index.on(Lane::MAIN));
     }
 
     /// Stops accepting datagrams on this connection.
@@ -335,7 +357,7 @@ impl DataPlane {
     }
 
     /// Sends a heartbeat through a session.
-    pub fn send_heartbeat(&self, session: &SendSession, to: SocketAddr, heartbeat: Heartbeat) {
+    pub fn send_heartbeat(&self, session: &SendSession, to: &Carrier, heartbeat: Heartbeat) {
         self.shared.send_short(session, to, &heartbeat.emit());
     }
 
@@ -346,8 +368,11 @@ impl DataPlane {
         if let Some(message) = datagram.get_mut(HEADER_LEN..HEADER_LEN + PROBE_LEN) {
             message.copy_from_slice(&probe.emit());
         }
-        let sent = self.shared.seal_and_send(session, to, &mut datagram);
-        !sent.is_err_and(|error| is_too_long(&error))
+        let carrier = Carrier::Udp(probe.lane, to);
+        self.shared
+            .seal_and_send(session, &carrier, &mut datagram)
+            .too_long
+            == 0
     }
 
     /// The traffic counters.
@@ -359,13 +384,14 @@ impl DataPlane {
 impl Shared {
     fn new(
         tap: Arc<Tap>,
-        socket: UdpSocket,
+        lanes: Vec<UdpSocket>,
         first: Forwarding,
         phase: Arc<Phase>,
         reports: mpsc::Sender<Report>,
     ) -> io::Result<Self> {
         Ok(Self {
-            socket,
+            lanes,
+            streams_waker: Waker::new()?,
             loans: tap.queues().iter().map(|_| Loan::default()).collect(),
             tap,
             phase,
@@ -380,36 +406,6 @@ impl Shared {
             reports,
             news: DashSet::new(),
         })
-    }
-
-    /// Sends a message that is no longer than a heartbeat, without waiting.
-    fn send_short(&self, session: &SendSession, to: SocketAddr, message: &[u8]) {
-        let mut room = [0; HEARTBEAT_LEN + OVERHEAD];
-        let end = HEADER_LEN + message.len();
-        if let Some(place) = room.get_mut(HEADER_LEN..end) {
-            place.copy_from_slice(message);
-        }
-        if let Some(datagram) = room.get_mut(..end + TAG_LEN) {
-            if self.seal_and_send(session, to, datagram).is_err() {
-                self.counters.drop(DropReason::SendFailed, 1);
-            }
-        }
-    }
-
-    /// Seals a datagram laid out as header, message, tag, and sends it without waiting.
-    fn seal_and_send(
-        &self,
-        session: &SendSession,
-        to: SocketAddr,
-        datagram: &mut [u8],
-    ) -> io::Result<()> {
-        if let Err(reason) = session.seal(datagram) {
-            self.counters.drop(reason, 1);
-            return Ok(());
-        }
-        send_from(&self.socket, datagram, self.sources.path_to(to))?;
-        add(&self.counters.datagrams_sent, 1);
-        Ok(())
     }
 
     /// The TAP of a network, if this host is in it.

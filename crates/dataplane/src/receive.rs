@@ -4,16 +4,21 @@
 //! While frames wait to be coalesced, the socket is read without blocking. They are delivered once it is empty or after
 //! about 60 reads, so coalescing adds little delay. Short frames arriving singly are delivered before the next read.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_linux::datagrams::{Inbox, Received as Train};
 use weft_linux::priority;
+use weft_linux::wait::Wait;
 use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::pieces;
 use weft_wire::PeerName;
-use weft_wire::message::{Heartbeat, LOSS_MESSAGE, Message, Probe};
+use weft_wire::lane::Lane;
+use weft_wire::message::{LOSS_MESSAGE, Message};
 use weft_wire::packet::Header;
 
 use super::deliver::Delivery;
@@ -23,7 +28,7 @@ use super::incoming::{Incoming, Piece};
 use super::inject::Held;
 use super::polling::Polling;
 use super::receivers::{Lookup, Table};
-use super::{Report, SHORT, Shared, add};
+use super::{Carrier, DataStream, Report, SHORT, Shared, add};
 
 /// How often incomplete reassemblies are checked for expiry.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,6 +39,24 @@ struct Loop<'a> {
     /// When the next expiry check is due.
     expires: Instant,
     delivery: Delivery<'a>,
+}
+
+/// How datagrams have arrived.
+#[derive(Clone, Copy)]
+enum Arrival<'a> {
+    /// From this address, at this one of ours.
+    Udp(SocketAddr, Option<IpAddr>),
+    Tcp(&'a Arc<DataStream>),
+}
+
+impl Arrival<'_> {
+    /// The way back.
+    fn back(self) -> Carrier {
+        match self {
+            Self::Udp(from, _) => Carrier::Udp(Lane::MAIN, from),
+            Self::Tcp(stream) => Carrier::Tcp(stream.clone()),
+        }
+    }
 }
 
 /// Serves the socket with this number.
@@ -48,11 +71,7 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket, number: usize) {
     let mut inbox = Inbox::default();
     let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
     let mut receivers = shared.receivers.follow();
-    let mut this = Loop {
-        shared,
-        expires: Instant::now(),
-        delivery: Delivery::new(shared),
-    };
+    let mut this = Loop::new(shared);
     let mut polling = Polling::new(Instant::now());
     let mut exchange = Exchange::new(shared, loan);
     // Whether the last read returned a single short datagram.
@@ -86,7 +105,8 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket, number: usize) {
         // Read the clock once: it is a system call on some machines, and without GRO each datagram is its own batch.
         let now = Instant::now();
         let mut held = Held::default();
-        for train in inbox.trains() {
+        for (Train { size, from, to, .. }, datagrams) in inbox.trains() {
+            let train = (Arrival::Udp(from, to), size, datagrams);
             this.train(train, receivers.lookup(), &mut held, &mut forwarding, now);
         }
         this.delivery.release(&mut held, forwarding.load());
@@ -98,25 +118,86 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket, number: usize) {
     exchange.end();
 }
 
+/// Serves all data streams, as they come and go.
+pub(super) fn run_streams(shared: &Shared) {
+    let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
+    // Most routers never have a stream, and so need no buffers.
+    let (mut this, mut buffer) = (None, Vec::new());
+    while !shared.phase.is_halted() {
+        let streams = shared.forwarding.load().streams.clone();
+        let open: Vec<_> = streams
+            .values()
+            .filter(|stream| !stream.is_closed())
+            .collect();
+        let mut wait = Wait::new(
+            open.iter().map(|stream| stream.as_fd()),
+            &shared.streams_waker,
+        );
+        wait.or_writable(open.iter().map(|stream| stream.has_unsent()));
+        wait.wait(None);
+        for (_, stream) in wait.ready().zip(&open).filter(|(ready, _)| *ready) {
+            stream.flush();
+            let this = this.get_or_insert_with(|| Loop::new(shared));
+            if let Err(error) = this.stream(stream, &mut buffer, &mut forwarding) {
+                stream.close();
+                shared.report(Report::Closed {
+                    stream: stream.id,
+                    error,
+                });
+            }
+        }
+    }
+}
+
 /// Whether this is a single datagram, and a short one.
 fn is_one_short<'a>(mut trains: impl ExactSizeIterator<Item = (Train, &'a mut [u8])>) -> bool {
     let is_short = |(train, _): (Train, _)| train.len < SHORT && train.size == train.len;
     trains.len() == 1 && trains.next().is_some_and(is_short)
 }
 
-impl Loop<'_> {
+impl<'a> Loop<'a> {
+    fn new(shared: &'a Shared) -> Self {
+        Self {
+            shared,
+            expires: Instant::now(),
+            delivery: Delivery::new(shared),
+        }
+    }
+
+    /// Reads a data stream once, and delivers what came.
+    fn stream(
+        &mut self,
+        stream: &Arc<DataStream>,
+        buffer: &mut Vec<u8>,
+        forwarding: &mut Snapshot<'_>,
+    ) -> io::Result<()> {
+        let (mut receivers, mut held, now) = (
+            self.shared.receivers.follow(),
+            Held::default(),
+            Instant::now(),
+        );
+        for (size, datagrams) in stream.receive(buffer)? {
+            let train = (Arrival::Tcp(stream), size, datagrams);
+            self.train(train, receivers.load().lookup(), &mut held, forwarding, now);
+        }
+        self.delivery.release(&mut held, forwarding.load());
+        self.delivery.end_receive(true, forwarding.load());
+        Ok(())
+    }
+
+    /// Handles consecutive datagrams of `size` bytes.
     fn train<'m>(
         &mut self,
-        (train, datagrams): (Train, &'m mut [u8]),
+        (arrival, size, datagrams): (Arrival<'_>, usize, &'m mut [u8]),
         mut receivers: Lookup<'_>,
         held: &mut Held<'m>,
         forwarding: &mut Snapshot<'_>,
         now: Instant,
     ) {
         // Peers never send empty datagrams.
-        let size = train.size.max(1);
+        let size = size.max(1);
         let counters = &self.shared.counters;
-        add(&counters.datagrams_received, train.len.div_ceil(size));
+        add(&counters.datagrams_received, datagrams.len().div_ceil(size));
         let count_drop = |reason| counters.drop(reason, 1);
         if let Some(first) = pieces::complete(datagrams, size) {
             let forwarding = forwarding.load();
@@ -139,7 +220,7 @@ impl Loop<'_> {
                     note_loss(self.shared, incoming, forwarding, now);
                     done
                 }),
-                None => self.datagram(bytes, train, &mut receivers, forwarding, now),
+                None => self.datagram(bytes, arrival, &mut receivers, forwarding, now),
             };
             done.unwrap_or_else(count_drop);
         }
@@ -148,7 +229,7 @@ impl Loop<'_> {
     fn datagram(
         &mut self,
         bytes: &mut [u8],
-        Train { from, to, .. }: Train,
+        arrival: Arrival<'_>,
         receivers: &mut Lookup<'_>,
         forwarding: &Forwarding,
         now: Instant,
@@ -185,22 +266,33 @@ impl Loop<'_> {
                 Ok(())
             }
             Message::Heartbeat(heartbeat) => {
-                self.shared.sources.note(from, to);
-                let answer = heartbeat.answer().map(Heartbeat::emit);
-                self.answer(conn, from, answer.as_ref(), forwarding);
+                let (path, from) = match arrival {
+                    Arrival::Udp(from, to) => {
+                        self.shared.sources.note(from, to);
+                        (conn, from)
+                    }
+                    Arrival::Tcp(stream) if stream.conn == conn => (stream.id, stream.remote),
+                    Arrival::Tcp(_) => return Err(DropReason::MalformedPacket),
+                };
+                if let Some(answer) = heartbeat.answer() {
+                    self.answer(conn, Some(arrival), &answer.emit(), forwarding);
+                }
                 self.shared.report(Report::Heartbeat {
-                    conn,
+                    conn: path,
                     from,
                     heartbeat,
                 });
                 Ok(())
             }
             Message::Probe(probe) => {
-                let answer = probe.answer().map(Probe::emit);
-                self.answer(conn, from, answer.as_ref(), forwarding);
-                if probe.reply {
-                    let answer = probe;
-                    self.shared.report(Report::Probed { conn, answer });
+                // Nobody reads the port that a further lane leaves from.
+                let back = Some(arrival).filter(|_| probe.lane == Lane::MAIN);
+                match probe.answer() {
+                    Some(answer) => self.answer(conn, back, &answer.emit(), forwarding),
+                    None => self.shared.report(Report::Probed {
+                        conn,
+                        answer: probe,
+                    }),
                 }
                 Ok(())
             }
@@ -227,16 +319,22 @@ impl Loop<'_> {
         self.delivery.message(parse(message)?, peer, forwarding)
     }
 
-    /// Replies to the request's source address. The peer may have our key before we have its key; it then retries.
-    fn answer<const N: usize>(
+    /// Replies the way that the request came, or else the way that frames take. The peer may have our key before we have its
+    /// key; it then retries.
+    fn answer(
         &self,
         conn: ConnId,
-        to: SocketAddr,
-        answer: Option<&[u8; N]>,
+        arrival: Option<Arrival<'_>>,
+        answer: &[u8],
         forwarding: &Forwarding,
     ) {
-        if let (Some(answer), Some(egress)) = (answer, forwarding.sessions.get(&conn)) {
-            self.shared.send_short(&egress.session, to, answer);
+        if let Some(egress) = forwarding.sessions.get(&conn) {
+            let back = arrival.map(Arrival::back);
+            self.shared.send_short(
+                &egress.session,
+                back.as_ref().unwrap_or(&egress.carrier),
+                answer,
+            );
         }
     }
 
@@ -266,7 +364,7 @@ fn note_loss(shared: &Shared, incoming: &mut Incoming, forwarding: &Forwarding, 
     shared.counters.drop(DropReason::FragmentLost, lost.count);
     let egress = forwarding.sessions.get(&incoming.receiver.conn);
     if let Some(egress) = egress.filter(|_| lost.report_loss) {
-        shared.send_short(&egress.session, egress.remote, &LOSS_MESSAGE);
+        shared.send_short(&egress.session, &egress.carrier, &LOSS_MESSAGE);
     }
 }
 

@@ -1,7 +1,7 @@
 //! The receive sessions by receiver index, shared by all receive threads.
 //!
-//! A neighbour's datagrams arrive on one socket, so one thread uses its session. But after an address change, or in a
-//! replay, they may arrive on another. So each session has a lock and a single replay window.
+//! The datagrams of a neighbour's lane arrive on one socket, so one thread uses its session. But after a change of path, or
+//! in a replay, they may arrive on another. So each session has a lock and a single replay window.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

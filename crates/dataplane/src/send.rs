@@ -89,18 +89,18 @@ impl<'a> Sender<'a> {
                         Err(reason) => return counters.drop(reason, segmenter.frames()),
                     }
                 }
-                match whole(&path_to.egress, vnet, bytes) {
+                let egress = path_to.egress.for_frame(bytes);
+                match whole(egress, vnet, bytes) {
                     Some((cut, size)) => {
                         let head = header.emit_super_frame(size);
                         if let Some(room) = padded.get_mut(packet::HEADER_LEN..HEADROOM) {
                             room.copy_from_slice(&head);
-                            self.batch
-                                .push_packet(self.shared, &path_to.egress, padded, cut);
+                            self.batch.push_packet(self.shared, egress, padded, cut);
                         }
                     }
                     None => self
                         .batch
-                        .push_frames(self.shared, &path_to.egress, header, segmenter),
+                        .push_frames(self.shared, egress, header, segmenter),
                 }
             }
             Captured::Flood => match forwarding.answer(&frame, network) {

@@ -14,9 +14,16 @@ use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::offload::super_frame_header;
 use weft_wire::{MacAddr, Network, PeerName};
 
-use super::{DataPlane, Forwarding, Numbers, Taps};
+use super::{DataPlane, Forwarding, Numbers, Taps, UdpSockets};
 
 const FRAMES: u64 = 500;
+
+fn sockets(socket: UdpSocket) -> UdpSockets {
+    UdpSockets {
+        lanes: vec![socket.try_clone().unwrap()],
+        receiving: vec![socket],
+    }
+}
 
 /// As on kernels that cannot read a TAP without waiting: there the loops once rested after each frame.
 #[test]
@@ -32,7 +39,7 @@ fn frames_are_captured_at_once_the_older_way_too() {
         let number = Network::from_bytes([0, 0, 7]);
         first.taps = Taps::from([(number, blue.into())]).into();
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (data, _reports) = DataPlane::new(tap.into(), vec![socket], first).unwrap();
+        let (data, _reports) = DataPlane::new(tap.into(), sockets(socket), first).unwrap();
         data.start(Numbers::default());
 
         let captured = || data.counters().frames_captured.load(Ordering::Relaxed);
@@ -79,7 +86,7 @@ fn two_flows_that_fill_the_queue_lose_one_super_frame() {
         let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
         let first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (data, _reports) = DataPlane::new(tap.into(), vec![socket], first).unwrap();
+        let (data, _reports) = DataPlane::new(tap.into(), sockets(socket), first).unwrap();
         data.start(Numbers::default());
 
         let captured = || data.counters().frames_captured.load(Ordering::Relaxed);

@@ -71,12 +71,12 @@ mod routing_rules;
 pub mod sandbox;
 pub mod survey;
 pub mod tap;
-pub mod taps;
 #[cfg(test)]
 mod testing;
 pub mod udp;
 mod uptime;
 pub mod vxlan;
+pub mod wait;
 
 pub use capability::has_net_admin;
 pub use netlink::{Netlink, NetlinkError};

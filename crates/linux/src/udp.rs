@@ -53,6 +53,17 @@ pub fn bind_beside(first: &UdpSocket) -> io::Result<UdpSocket> {
     bind(first.local_addr()?, true)
 }
 
+/// Binds a socket to the address of another, at a port that the kernel chooses, for sending only.
+///
+/// # Errors
+/// What binding said.
+pub fn bind_lane(main: &UdpSocket) -> io::Result<UdpSocket> {
+    let socket = bind(SocketAddr::new(main.local_addr()?.ip(), 0), false)?;
+    // Nobody reads it, so the kernel is to keep nothing for it.
+    SockRef::from(&socket).set_recv_buffer_size(0)?;
+    Ok(socket)
+}
+
 fn bind(addr: SocketAddr, is_shared: bool) -> io::Result<UdpSocket> {
     let socket = unbound(addr)?;
     socket.set_reuse_port(is_shared)?;

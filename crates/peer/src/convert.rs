@@ -167,6 +167,7 @@ pub(crate) fn connection(
         } else {
             out::Overlay::Udp
         }),
+        over_tcp: status.is_over_tcp && !by_kernel,
         encrypted: suite.map(|suite| match suite {
             Suite::ChaCha20Poly1305 => out::Suite::ChaCha20Poly1305,
             Suite::Aes256Gcm | Suite::Aegis256 | Suite::Aegis256X2 => out::Suite::Aes256Gcm,

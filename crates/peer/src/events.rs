@@ -49,7 +49,7 @@ impl Peer {
             Input::Probed(conn, answer) => router.handle_probed(conn, answer, at),
             Input::TooLong(conn, size) => router.handle_too_long(conn, size, at),
             Input::RekeyDue(conn) => router.handle_rekey_due(conn, at),
-            Input::Traffic(conn, was_answered) => router.handle_traffic(conn, was_answered, at),
+            Input::Traffic(conn, usage) => router.handle_traffic(conn, usage, at),
             Input::Demand(peer) => router.handle_demand(peer, at),
             Input::Entropy(bytes) => router.stir(bytes),
             Input::Send(AddressMessage { to, bytes }) => {
@@ -489,6 +489,13 @@ impl Peer {
                 by_peer,
             } => {
                 warn!(%remote, reason = reason.label(), by_peer, "refused: {text}");
+            }
+            RouterEvent::Carrier { peer, stream, .. } => {
+                match stream {
+                    Some(_) => warn!(%peer, "UDP does not pass: frames fall back to TCP"),
+                    None => info!(%peer, "frames no longer take TCP"),
+                }
+                self.effects.push_back(Effect::Router(event));
             }
             RouterEvent::Message { from, body } => self.on_host_message(from, &body, now),
             RouterEvent::Application(application) => self.on_application(&application, now),

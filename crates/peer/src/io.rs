@@ -9,8 +9,8 @@ use weft_api::survey::Survey;
 use weft_api::{Cidr, ContainerId};
 use weft_desired::{Placement, Report};
 use weft_dns::Client;
-use weft_router::ConnId;
 use weft_router::frames::macs::table::Location;
+use weft_router::{ConnId, Usage};
 use weft_wire::message::{Heartbeat, Probe};
 use weft_wire::{MacAddr, NetworkKey, Nickname, PeerName};
 
@@ -28,7 +28,7 @@ pub enum Input {
     Dialed(ConnId, Result<SocketAddr, String>),
     /// Bytes came over a control connection.
     Bytes(ConnId, Vec<u8>),
-    /// A control connection ended, and why.
+    /// A control connection or a data stream ended, and why.
     Closed(ConnId, String),
     /// A heartbeat came from this address.
     Heartbeat(ConnId, SocketAddr, Heartbeat),
@@ -38,8 +38,8 @@ pub enum Input {
     TooLong(ConnId, u16),
     /// A session's key has sealed as much as it should.
     RekeyDue(ConnId),
-    /// Frames were sent over a connection lately, and whether any came back.
-    Traffic(ConnId, bool),
+    /// Frames went over a connection lately.
+    Traffic(ConnId, Usage),
     /// Frames were sent to a peer lately.
     Demand(PeerName),
     /// A frame came from where the MAC table does not expect its sender.

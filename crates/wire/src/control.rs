@@ -18,6 +18,7 @@ use std::fmt;
 use thiserror::Error;
 
 use crate::codec::{Reader, Writer, cut};
+use crate::data_stream::Ticket;
 use crate::fast_datapath::FastDatapathMessage;
 use crate::packet::ReceiverIndex;
 use crate::relayed::Relayed;
@@ -322,6 +323,10 @@ pub enum Control {
     Introduction(Introduction),
     /// An applicant's only message, and the only answer that it gets.
     Join(Vec<u8>),
+    /// The dialling side wants a [data stream](crate::data_stream).
+    StreamRequest,
+    /// The accepting side wants one, or grants one.
+    StreamTicket(Ticket),
 }
 
 const HELLO: u8 = 1;
@@ -335,6 +340,8 @@ const FAST: u8 = 8;
 const RELAYED: u8 = 9;
 const INTRODUCTION: u8 = 10;
 const JOIN: u8 = 11;
+const STREAM_REQUEST: u8 = 12;
+const STREAM_TICKET: u8 = 13;
 
 impl Control {
     /// The message's bytes.
@@ -368,6 +375,12 @@ impl Control {
             Self::Introduction(introduction) => introduction.write(w.u8(INTRODUCTION)),
             Self::Join(bytes) => {
                 w.u8(JOIN).raw(bytes);
+            }
+            Self::StreamRequest => {
+                w.u8(STREAM_REQUEST);
+            }
+            Self::StreamTicket(ticket) => {
+                w.u8(STREAM_TICKET).u64(ticket.0);
             }
         }
         w.into_bytes()
@@ -403,6 +416,8 @@ impl Control {
             RELAYED => Self::Relayed(Relayed::read(&mut r)?),
             INTRODUCTION => Self::Introduction(Introduction::read(&mut r)?),
             JOIN => Self::Join(r.rest().to_vec()),
+            STREAM_REQUEST => Self::StreamRequest,
+            STREAM_TICKET => Self::StreamTicket(Ticket(r.u64("ticket")?)),
             value => return Err(Malformed::unknown("control message kind", value)),
         };
         r.finish("control message")?;

@@ -25,6 +25,7 @@
 //! message that was too long for the path between two neighbours.
 
 use crate::codec::Reader;
+use crate::lane::Lane;
 use crate::packet::OVERHEAD;
 pub use crate::piece::FragmentHeader;
 use crate::{Malformed, Network, PeerName};
@@ -128,6 +129,8 @@ pub struct Heartbeat {
 pub struct Probe {
     /// Whether this is a reply, which echoes the request's size and number.
     pub reply: bool,
+    /// The lane that the request takes; every reply takes the main one.
+    pub lane: Lane,
     /// The length in bytes of the whole request datagram.
     pub size: u16,
     /// Chosen by the requester; opaque to other peers.
@@ -194,7 +197,7 @@ impl Probe {
     pub fn emit(self) -> [u8; PROBE_LEN] {
         let mut out = [0; PROBE_LEN];
         out[0] = PROBE;
-        out[1] = if self.reply { FLAG_REPLY } else { 0 };
+        out[1] = self.lane.number() << 1 | if self.reply { FLAG_REPLY } else { 0 };
         out[2..4].copy_from_slice(&self.size.to_be_bytes());
         out[4..8].copy_from_slice(&self.number.to_be_bytes());
         out
@@ -302,8 +305,13 @@ fn fragment(mut r: Reader<'_>) -> Result<Message<'_>, Malformed> {
 }
 
 fn probe(len: usize, mut r: Reader<'_>) -> Result<Message<'_>, Malformed> {
+    let flags = r.u8("probe flags")?;
+    if flags >> 1 >= Lane::COUNT {
+        return Err(Malformed::unknown("probe flags", flags));
+    }
     let probe = Probe {
-        reply: r.bool("probe flags")?,
+        reply: flags & FLAG_REPLY != 0,
+        lane: Lane::new(flags >> 1),
         size: r.u16("probe size")?,
         number: r.u32("probe number")?,
     };
@@ -381,8 +389,8 @@ mod tests {
         }
 
         #[test]
-        fn a_probe_is_read_back_if_it_is_as_long_as_it_says(size in 0_u16..100, len in 0_usize..100, number: u32) {
-            let probe = Probe { reply: false, size, number };
+        fn a_probe_is_read_back_if_it_is_as_long_as_it_says(size in 0_u16..100, len in 0_usize..100, number: u32, lane: u8) {
+            let probe = Probe { reply: false, lane: Lane::new(lane), size, number };
             let mut bytes = probe.emit().to_vec();
             bytes.resize(len.max(PROBE_LEN), 0);
             let fits = bytes.len() + OVERHEAD == usize::from(size);
@@ -403,6 +411,7 @@ mod tests {
     fn a_probe_carries_nothing_but_zeroes_and_its_answer_nothing_at_all() {
         let question = Probe {
             reply: false,
+            lane: Lane::MAIN,
             size: 60,
             number: 1,
         };

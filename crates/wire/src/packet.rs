@@ -41,6 +41,7 @@
 use std::fmt;
 
 use crate::Malformed;
+use crate::lane::Lane;
 use crate::piece::FragmentHeader;
 
 /// Version of the packet format; another one is dropped.
@@ -62,6 +63,14 @@ const PARITY: u8 = 5;
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
 )]
 pub struct ReceiverIndex(pub u32);
+
+impl ReceiverIndex {
+    /// The index of the same key's session on this lane, whose number is in its lowest bits.
+    #[must_use]
+    pub fn on(self, lane: Lane) -> Self {
+        Self(self.0 - self.0 % u32::from(Lane::COUNT) + u32::from(lane.number()))
+    }
+}
 
 impl fmt::Display for ReceiverIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -189,17 +189,18 @@ prop_compose! {
 
 fn entry() -> impl Strategy<Value = Entry> {
     let link = (
-        any::<(bool, bool, bool)>(),
+        any::<(bool, bool, bool, Option<u16>)>(),
         address(),
         proptest::option::of(address()),
     )
         .prop_map(
-            |((established, outbound, relayed), address, datagrams)| Link {
+            |((established, outbound, relayed, cost), address, datagrams)| Link {
                 established,
                 outbound,
                 address,
                 datagrams,
                 relayed,
+                cost,
             },
         );
     prop_oneof![

@@ -64,6 +64,7 @@ pub(super) fn link(to: PeerName, established: bool) -> Entry {
         address,
         datagrams: None,
         relayed: false,
+        cost: Some(0),
     };
     Entry::Link(to, link)
 }

@@ -25,6 +25,7 @@ use weft_trust::InvitationId;
 use weft_wire::Malformed;
 use weft_wire::codec::{Reader, Writer};
 use weft_wire::control::{Control, MAX_CONTROL, PREAMBLE_LEN, Preamble, Refusal, RefusalReason};
+use weft_wire::data_stream::Ticket;
 use weft_wire::handover::Bytes;
 use zeroize::Zeroizing;
 
@@ -136,6 +137,8 @@ pub(crate) enum Step {
     Message(Control),
     /// The other side refuses, in clear: anybody in between could have written it.
     Refused(Refusal),
+    /// This is no control connection, but a data stream with this ticket.
+    DataStream(Ticket),
 }
 
 /// Why a connection cannot go on.
@@ -213,8 +216,16 @@ impl Channel {
 
     /// The next thing in the bytes received, if one is complete.
     pub(crate) fn step(&mut self) -> Result<Option<Step>, ChannelError> {
-        if matches!(self.stage, Stage::Preamble { .. }) && !self.read_preamble()? {
-            return Ok(None);
+        if matches!(self.stage, Stage::Preamble { .. }) {
+            let Some(theirs) = self.inbox.preamble() else {
+                return Ok(None);
+            };
+            if let Some(ticket) =
+                Ticket::of_opening(&theirs).filter(|_| self.side == Side::Responder)
+            {
+                return Ok(Some(Step::DataStream(ticket)));
+            }
+            self.read_preamble(theirs)?;
         }
         loop {
             let limit = match &self.stage {
@@ -316,18 +327,14 @@ impl Channel {
         })
     }
 
-    /// Returns whether the preamble was there.
-    fn read_preamble(&mut self) -> Result<bool, ChannelError> {
+    fn read_preamble(&mut self, theirs: [u8; PREAMBLE_LEN]) -> Result<(), ChannelError> {
         let Stage::Preamble {
             credentials,
             seed,
             attempt,
         } = &self.stage
         else {
-            return Ok(true);
-        };
-        let Some(theirs) = self.inbox.preamble() else {
-            return Ok(false);
+            return Ok(());
         };
         let mut noise = credentials
             .handshake(self.side, &theirs, seed.clone(), *attempt)?
@@ -347,7 +354,7 @@ impl Channel {
             read: 0,
             begun,
         };
-        Ok(true)
+        Ok(())
     }
 
     fn read_handshake(&mut self, message: &[u8]) -> Result<Option<Step>, ChannelError> {

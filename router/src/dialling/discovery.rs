@@ -4,7 +4,7 @@
 //! state kept is bounded, and an address that led to this router itself is not tried again for a while.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use rand_core::Rng;
@@ -198,6 +198,18 @@ impl Discovery {
                 ..ended.clone()
             };
             known.dial.failed(conn, &ended, rng, now);
+        }
+    }
+
+    /// A peer's connection is failing: it is dialled at another address, if it has one.
+    pub(crate) fn dial_other(&mut self, peer: PeerName, failing: IpAddr, now: Instant) {
+        let Some(known) = self.known.get_mut(&peer) else {
+            return;
+        };
+        let mut usable = known.addresses.iter().filter(|a| !self.ours.contains(a));
+        if let Some(other) = usable.position(|address| address.ip() != failing) {
+            known.next = other;
+            known.dial.again(now);
         }
     }
 

@@ -7,7 +7,7 @@
 //!      └────────────────┴──── it is ourselves ────▶ Suspended
 //! ```
 //!
-//! Invariant: at most one dial at a time, and none while the peer is connected.
+//! Invariant: at most one dial at a time, and none while the peer has a connection that works.
 
 use std::time::{Duration, Instant};
 
@@ -95,6 +95,13 @@ impl Dial {
                 self.backoff = Backoff::new();
             }
             State::Dialling(_) | State::Connected => {}
+        }
+    }
+
+    /// Dial at once although the peer is connected, since that connection is failing.
+    pub(crate) fn again(&mut self, now: Instant) {
+        if self.state == State::Connected {
+            self.state = State::Waiting { at: now };
         }
     }
 

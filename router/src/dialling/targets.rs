@@ -11,11 +11,11 @@
 //! that leads to ourselves is kept, but not dialled again.
 //!
 //! A host name is resolved afresh at every dial, because the target keeps the name, not an address.
-//! Invariant: at most one dial per target, and none while its peer is connected.
+//! Invariant: at most one dial per target, and none while its peer has a connection that works.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Instant;
 
@@ -80,6 +80,17 @@ impl FromStr for Target {
 
 weft_wire::serde_as_text!(Target);
 
+impl From<SocketAddr> for Target {
+    fn from(address: SocketAddr) -> Self {
+        let host = match address {
+            SocketAddr::V6(v6) if v6.scope_id() != 0 => format!("{}%{}", v6.ip(), v6.scope_id()),
+            SocketAddr::V4(_) | SocketAddr::V6(_) => address.ip().to_string(),
+        };
+        let port = Some(address.port());
+        Self { host, port }
+    }
+}
+
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.port, self.host.contains(':')) {
@@ -118,6 +129,8 @@ struct Entry {
     peer: Option<PeerName>,
     /// The static key that answered there last, even if it refused us.
     key: Option<[u8; 32]>,
+    /// Where that was.
+    address: Option<SocketAddr>,
 }
 
 impl Targets {
@@ -129,6 +142,7 @@ impl Targets {
                 dial: Dial::at(now),
                 peer: None,
                 key: None,
+                address: None,
             });
             entry.dial.hurry(now);
         }
@@ -168,10 +182,28 @@ impl Targets {
         }
     }
 
-    /// A handshake with this target has shown its key.
-    pub(crate) fn has_key(&mut self, target: &Target, key: [u8; 32]) {
+    /// A handshake with this target, at this address, has shown its key.
+    pub(crate) fn has_key(&mut self, target: &Target, address: SocketAddr, key: [u8; 32]) {
         if let Some(entry) = self.entries.get_mut(target) {
-            entry.key = Some(key);
+            (entry.key, entry.address) = (Some(key), Some(address));
+        }
+    }
+
+    /// Where targets have led to a peer.
+    pub(crate) fn addresses_of(&self, peer: PeerName) -> impl Iterator<Item = SocketAddr> {
+        let entries = self
+            .entries
+            .values()
+            .filter(move |entry| entry.peer == Some(peer));
+        entries.filter_map(|entry| entry.address)
+    }
+
+    /// A peer's connection is failing: its targets are dialled, except those known to lead to the same address.
+    pub(crate) fn dial_others(&mut self, peer: PeerName, failing: IpAddr, now: Instant) {
+        for entry in self.of(peer) {
+            if entry.address.is_none_or(|address| address.ip() != failing) {
+                entry.dial.again(now);
+            }
         }
     }
 

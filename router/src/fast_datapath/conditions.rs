@@ -18,6 +18,8 @@ pub(crate) struct Conditions {
     pub(crate) their_mtu: u16,
     /// Whether frames may flow at all.
     pub(crate) established: bool,
+    /// Whether the link is so bad that frames take another route.
+    pub(crate) is_avoided: bool,
 }
 
 /// The port of our VXLAN, or why there is none.
@@ -32,6 +34,7 @@ pub(super) enum WhySealed {
     UntrustedHere,
     UntrustedThere,
     Ipv6,
+    Avoided,
     Mtu(u16, u16),
     Refused(String),
     Waiting,
@@ -56,6 +59,7 @@ impl WhySealed {
                     .to_owned()
             }
             Self::Ipv6 => "the hosts must reach each other by IPv4 for that".to_owned(),
+            Self::Avoided => "a detour is better than the direct path".to_owned(),
             Self::Mtu(ours, theirs) => format!("--mtu is {ours} here and {theirs} there"),
             Self::Refused(why) => format!("peer says: {why}"),
             Self::Waiting => "not proven yet".to_owned(),
@@ -80,6 +84,9 @@ pub(super) fn obstacle(conditions: &Conditions, support: &Support) -> Option<Why
     }
     if matches!(conditions.addr, Some(IpAddr::V6(_))) {
         return Some(WhySealed::Ipv6);
+    }
+    if conditions.is_avoided {
+        return Some(WhySealed::Avoided);
     }
     let (ours, theirs) = (conditions.our_mtu, conditions.their_mtu);
     (ours != theirs).then_some(WhySealed::Mtu(ours, theirs))

@@ -169,6 +169,14 @@ impl Reassembly {
         }
     }
 
+    /// Whether no message has begun lately, so that its memory can be given back.
+    pub fn is_unused(&self, now: Instant) -> bool {
+        self.slots
+            .iter()
+            .all(|slot| now >= slot.begun + REASSEMBLY_TIMEOUT)
+            && self.lost == 0
+    }
+
     /// How many messages were discarded since the last call.
     pub fn take_lost(&mut self) -> usize {
         std::mem::take(&mut self.lost)

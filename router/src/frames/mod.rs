@@ -6,6 +6,7 @@
 //! | [`switch`], [`flood`] | whether a frame is forwarded, flooded or dropped |
 //! | [`offload`] | segmenting super-frames, and coalescing frames |
 //! | [`fragment`], [`pieces`] | splitting what is too long for the path, before or after it is sealed |
+//! | [`lanes`] | which UDP flow a frame takes, and its key |
 //! | [`session`] | sealing and opening datagrams |
 //!
 //! Nothing here opens a socket or reads a clock. The data plane's threads call it for every frame.
@@ -14,6 +15,7 @@ pub mod aead_key;
 pub mod drop_reason;
 pub mod flood;
 pub mod fragment;
+pub mod lanes;
 pub mod macs;
 pub mod offload;
 pub mod pieces;

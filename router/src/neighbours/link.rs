@@ -16,12 +16,16 @@ use std::time::{Duration, Instant};
 
 use weft_trust::Certificate;
 use weft_wire::control::{Hello, Suite};
+use weft_wire::lane::Lanes;
 use weft_wire::{Nickname, PeerName};
 
 use crate::control::{Channel, ChannelError, Side};
 use crate::dialling::discovery::Candidate;
 use crate::key_rotation::Keys;
+use crate::neighbours::fallback::Fallback;
 use crate::neighbours::relayed::{Allowance, MESSAGES, RELAYED};
+use crate::probes::cost::Cost;
+use crate::probes::lanes::LaneProbes;
 use crate::probes::liveness::Liveness;
 use crate::probes::path_mtu::{PathMtu, Reachability};
 use crate::{ConnId, Target};
@@ -39,6 +43,8 @@ pub(crate) struct Link {
     pub(crate) ciphers: Vec<Suite>,
     /// Whether the other side reassembles fragmented packets.
     pub(crate) joins: bool,
+    /// Whether it knows lanes and data streams.
+    pub(crate) knows_paths: bool,
     /// Whether it reads introductions.
     pub(crate) reads_introductions: bool,
     /// The certificate in its own, not checked yet.
@@ -88,8 +94,16 @@ pub(crate) enum Stage {
 pub(crate) struct Up {
     pub(crate) since: Instant,
     pub(crate) keys: Keys,
+    /// Of UDP's main lane.
     pub(crate) liveness: Liveness,
     pub(crate) path: PathMtu,
+    /// Whether it may have further lanes and a data stream. A relayed one has a single hole in a NAT.
+    pub(crate) has_more_paths: bool,
+    pub(crate) lanes: LaneProbes,
+    pub(crate) fallback: Fallback,
+    pub(crate) cost: Cost,
+    /// What [`Self::is_failing`] said when it was last acted on.
+    pub(crate) was_failing: bool,
     /// When the next control heartbeat is due.
     pub(crate) keepalive_at: Instant,
     /// The rings are equal, as far as we see.
@@ -127,6 +141,7 @@ impl Link {
             key: None,
             ciphers: Vec::new(),
             joins: false,
+            knows_paths: false,
             reads_introductions: false,
             certificate: None,
             greeted: false,
@@ -242,8 +257,8 @@ impl Link {
             Stage::Standby { deadline, .. } => (*deadline, "standby"),
             Stage::Up(up) => {
                 let silence = (self.silent_at(), "control silence");
-                let timeouts = up.timeouts().into_iter();
-                timeouts.fold(silence, |a, b| min_by_key(a, b, |(at, _)| *at))
+                up.timeouts()
+                    .fold(silence, |a, b| min_by_key(a, b, |(at, _)| *at))
             }
         }
     }
@@ -256,6 +271,11 @@ impl Up {
             keys,
             liveness,
             path,
+            has_more_paths: false,
+            lanes: LaneProbes::new(Lanes::NONE, now),
+            fallback: Fallback::default(),
+            cost: Cost::new(0, now),
+            was_failing: false,
             keepalive_at: now + KEEPALIVE_INTERVAL,
             synced: false,
             we_ready: false,
@@ -289,6 +309,53 @@ impl Up {
         due
     }
 
+    /// The heartbeats on the path that frames take.
+    pub(crate) fn carrier(&self) -> &Liveness {
+        match self.fallback.probed() {
+            Some((id, stream)) if self.fallback.in_use == Some(id) => stream,
+            Some(_) | None => &self.liveness,
+        }
+    }
+
+    /// The same, with the data stream if that is the path.
+    pub(crate) fn carrier_mut(&mut self) -> (Option<ConnId>, &mut Liveness) {
+        let in_use = self.fallback.in_use;
+        match self.fallback.probed_mut() {
+            Some((id, stream)) if in_use == Some(id) => (in_use, stream),
+            Some(_) | None => (None, &mut self.liveness),
+        }
+    }
+
+    /// Whether a path has worked, and all are failing now.
+    pub(crate) fn is_failing(&self) -> bool {
+        let has_worked = self.liveness.rtt().is_some() || self.fallback.dead_at.is_some();
+        let stream = self.fallback.probed();
+        let has_stream =
+            stream.is_some_and(|(_, stream)| stream.is_alive() && !stream.is_failing());
+        has_worked && self.liveness.is_failing() && !has_stream
+    }
+
+    /// When the connection counts as dead if no heartbeat is answered any more.
+    pub(crate) fn dead_at(&self) -> Instant {
+        let by_udp = self.liveness.dead_at();
+        self.fallback.dead_at.map_or(by_udp, |at| at.max(by_udp))
+    }
+
+    /// Lets the cost follow the path that frames take, if there is one; returns whether it has changed.
+    pub(crate) fn update_cost(&mut self, now: Instant) -> bool {
+        let (is_alive, quality) = (self.carrier().is_alive(), self.carrier().quality.clone());
+        is_alive
+            && self
+                .cost
+                .update(&quality, self.fallback.in_use.is_some(), now)
+    }
+
+    /// Whether the path's MTU is to be probed. A member may give a third party's address for its peer, which must not be
+    /// sent long datagrams before it has answered.
+    pub(crate) fn takes_probes(&self) -> bool {
+        self.announced && self.fallback.in_use.is_none()
+    }
+
     /// What heartbeats show about the path.
     pub(crate) fn reachability(&self) -> Reachability {
         Reachability {
@@ -297,31 +364,32 @@ impl Up {
         }
     }
 
-    fn timeouts(&self) -> [(Instant, &'static str); 5] {
+    fn timeouts(&self) -> impl Iterator<Item = (Instant, &'static str)> {
         // Without the peer's key we cannot send heartbeats; a key that never comes is detected later.
-        let dead_at = self.liveness.dead_at();
-        let (question, probe) = if self.keys.can_send() {
-            let probe = self
-                .path
-                .poll_timeout()
-                .filter(|_| self.announced)
-                .unwrap_or(dead_at);
-            (self.liveness.poll_timeout(), probe)
-        } else {
-            (dead_at, dead_at)
-        };
-        let public_at = if self.is_public {
-            dead_at
-        } else {
-            self.since + PUBLISH_DELAY
-        };
+        let if_keyed = |at: Option<Instant>| at.filter(|_| self.keys.can_send());
+        let stream = self
+            .fallback
+            .probed()
+            .map(|(_, stream)| stream.poll_timeout());
+        let path = self.path.poll_timeout().filter(|_| self.takes_probes());
         [
-            (public_at, "link is published"),
-            (self.keepalive_at, "control heartbeat"),
-            (question, "UDP heartbeat"),
-            (probe, "path MTU"),
-            (self.keys.poll_timeout(), "rekey"),
+            (
+                (!self.is_public).then(|| self.since + PUBLISH_DELAY),
+                "link is published",
+            ),
+            (Some(self.keepalive_at), "control heartbeat"),
+            (
+                if_keyed(Some(self.liveness.poll_timeout())),
+                "UDP heartbeat",
+            ),
+            (if_keyed(stream), "stream heartbeat"),
+            (if_keyed(path), "path MTU"),
+            (if_keyed(self.lanes.poll_timeout()), "lanes"),
+            (Some(self.dead_at()), "no heartbeat"),
+            (Some(self.keys.poll_timeout()), "rekey"),
         ]
+        .into_iter()
+        .filter_map(|(at, why)| Some((at?, why)))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Peers that we have a connection with, and which peers are worth one.
 
+pub(crate) mod fallback;
 pub(crate) mod link;
 pub(crate) mod link_table;
 pub(crate) mod relayed;

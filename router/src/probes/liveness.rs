@@ -1,4 +1,4 @@
-//! UDP liveness of a peer: two-way reachability, the peer's source address, and the round-trip time.
+//! Liveness of one path to a peer, UDP or a data stream: two-way reachability, the peer's source address, and the round-trip time.
 //!
 //! ```text
 //!              answered                   13 requests in a row without a reply
@@ -6,7 +6,8 @@
 //!                           ▲                    3 replies                          │
 //!                           └───────────────────────────────────────────────────────┘
 //!
-//!   Alive: a request every 5 s; every 200 ms while one is not answered for 1 s, or traffic gets no response
+//!   Alive: a request every few seconds, or as its `Quality` asks; every 200 ms while one is not answered for 1 s, or
+//!   traffic gets no response
 //!   Unproven, Lost: a request every 500 ms, the first ones sooner; dead after 30 s without a reply
 //! ```
 //!
@@ -18,6 +19,7 @@
 //! Invariant: the peer's address follows the *newest* authentic heartbeat only, so that neither a replayed nor an
 //! overtaken one moves it back.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -25,7 +27,9 @@ use serde::{Deserialize, Serialize};
 use weft_wire::handover::Moment;
 use weft_wire::message::Heartbeat;
 
-/// The heartbeat of one connection over UDP.
+use crate::probes::quality::Quality;
+
+/// The heartbeats on one path.
 #[derive(Debug)]
 pub(crate) struct Liveness {
     /// What stamps are counted from.
@@ -43,6 +47,11 @@ pub(crate) struct Liveness {
     /// Stamps of the newest heartbeats that came, of each kind.
     newest_request: Option<u64>,
     newest_reply: Option<u64>,
+    /// Stamps of the last requests that are newer than any reply.
+    pending: VecDeque<u64>,
+    /// The pause between requests while nothing is in question.
+    idle_interval: Duration,
+    pub(crate) quality: Quality,
 }
 
 /// A [`Liveness`] in a handover.
@@ -54,13 +63,15 @@ pub(crate) struct HandedLiveness {
     replied_at: Option<Moment>,
     rtt: Option<Duration>,
     newest_request: Option<u64>,
+    #[serde(default)]
+    quality: Quality,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum State {
     Unproven,
     Alive,
-    /// The path is lost; holds the number of replies since.
+    /// The path is lost; holds the number of replies in a row since.
     Lost(u32),
 }
 
@@ -79,6 +90,9 @@ impl Liveness {
             rtt: None,
             newest_request: None,
             newest_reply: None,
+            pending: VecDeque::new(),
+            idle_interval: PROBE_INTERVAL,
+            quality: Quality::default(),
         }
     }
 
@@ -90,6 +104,7 @@ impl Liveness {
             replied_at: self.replied_at.map(|at| Moment::of(at, now)),
             rtt: self.rtt,
             newest_request: self.newest_request,
+            quality: self.quality.clone(),
         }
     }
 
@@ -101,6 +116,7 @@ impl Liveness {
             replied_at: handed.replied_at.map(|moment| moment.at(now)),
             rtt: handed.rtt,
             newest_request: handed.newest_request,
+            quality: handed.quality.clone(),
             ..Self::new(epoch, handed.remote, now)
         }
     }
@@ -144,6 +160,20 @@ impl Liveness {
         }
     }
 
+    /// Frames from the peer were lost.
+    pub(crate) fn handle_loss(&mut self, now: Instant) {
+        if self.state == State::Alive && self.unanswered == 0 && self.quality.interval().is_none() {
+            self.next_probe = now;
+        }
+        self.quality.suspect();
+    }
+
+    /// Spreads a fixed rate of requests over all neighbours: a host with few of them learns of trouble sooner.
+    pub(crate) fn share_with(&mut self, neighbours: usize) {
+        let neighbours = u32::try_from(neighbours).unwrap_or(u32::MAX);
+        self.idle_interval = (PER_NEIGHBOUR * neighbours).clamp(MIN_PROBE_INTERVAL, PROBE_INTERVAL);
+    }
+
     /// The request that is due, if any.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Option<Heartbeat> {
         if now < self.next_probe {
@@ -158,11 +188,14 @@ impl Liveness {
     /// Creates a request, whether due or not.
     pub(crate) fn probe(&mut self, now: Instant) -> Heartbeat {
         let rtt = self.rtt.unwrap_or_default();
+        let is_idle = self.unanswered == 0 && self.quality.interval().is_none();
         let pause = match self.state {
+            // Another path keeps the connection alive.
+            State::Unproven | State::Lost(_) if self.is_dead(now) => self.idle_interval,
             // The first ones may come before the peer has the keys.
             State::Unproven => SEARCH_INTERVAL.min(FIRST_RETRY * 2_u32.pow(self.unanswered.min(5))),
             State::Lost(_) => SEARCH_INTERVAL,
-            State::Alive if self.unanswered == 0 => REPLY_TIMEOUT.max(rtt * 2),
+            State::Alive if is_idle => REPLY_TIMEOUT.max(rtt * 2),
             // However long the round trip, many replies can arrive before the last request is sent.
             State::Alive => RETRY_INTERVAL.max(rtt / 4),
         };
@@ -170,6 +203,10 @@ impl Liveness {
         self.unanswered += 1;
         self.next_probe = now + pause;
         let stamp = self.stamp(now);
+        if self.pending.len() == MAX_PENDING {
+            self.pending.pop_front();
+        }
+        self.pending.push_back(stamp);
         Heartbeat {
             reply: false,
             stamp,
@@ -190,6 +227,11 @@ impl Liveness {
     /// Whether the path is alive and no reply is overdue.
     pub(crate) fn is_reliable(&self) -> bool {
         self.state == State::Alive && self.unanswered <= 2
+    }
+
+    /// Whether the path is lost or about to be, so that it is time to look for another.
+    pub(crate) fn is_failing(&self) -> bool {
+        matches!(self.state, State::Lost(_)) || self.unanswered >= FAILING
     }
 
     /// When the peer counts as dead if nothing more comes.
@@ -224,13 +266,21 @@ impl Liveness {
         self.rtt = Some(self.rtt.map_or(sample, |rtt| (rtt * 7 + sample) / 8));
         self.replied_at = Some(now);
         self.unanswered = 0;
+        let follows_loss = self.pending.front().is_some_and(|oldest| *oldest < stamp);
+        self.pending.retain(|pending| *pending > stamp);
+        // Requests are lost for want of keys, or in an outage, which says nothing about a path that works.
+        let was_alive = self.state == State::Alive;
+        self.quality.sample(sample, follows_loss && was_alive, now);
         self.state = match self.state {
+            State::Lost(_) if follows_loss => State::Lost(1),
             State::Lost(answers) if answers + 1 < REPLIES_TO_RECOVER => State::Lost(answers + 1),
             State::Unproven | State::Alive | State::Lost(_) => State::Alive,
         };
-        if self.state == State::Alive {
-            self.next_probe = sent + PROBE_INTERVAL;
-        }
+        let pause = match self.state {
+            State::Alive => self.quality.interval().unwrap_or(self.idle_interval),
+            State::Unproven | State::Lost(_) => SEARCH_INTERVAL,
+        };
+        self.next_probe = self.probed_at.unwrap_or(sent) + pause;
     }
 
     fn is_ours(&self, stamp: u64, now: Instant) -> bool {
@@ -244,8 +294,11 @@ impl Liveness {
     }
 }
 
-/// Interval of heartbeats while they are answered. NATs keep a mapping for at least 30 s.
+/// Interval of heartbeats while they are answered: at most, at least, and for each neighbour. NATs keep a mapping for at
+/// least 30 s.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const MIN_PROBE_INTERVAL: Duration = Duration::from_secs(2);
+const PER_NEIGHBOUR: Duration = Duration::from_millis(400);
 /// Interval while the path is down or not proven yet.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay between the first two heartbeats; it doubles with each one that follows.
@@ -256,6 +309,10 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Missed replies in a row after which frames take another path.
 const MAX_UNANSWERED: u32 = 13;
+/// Missed replies in a row after which that path is prepared, a second earlier.
+const FAILING: u32 = 8;
+/// More requests than are ever on their way at once.
+const MAX_PENDING: usize = 32;
 /// Replies in a row after which they come back.
 const REPLIES_TO_RECOVER: u32 = 3;
 /// The connection ends after this long without a reply.
@@ -271,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_come_often_until_one_is_answered_and_then_every_five_seconds() {
+    fn questions_come_often_until_the_path_is_measured_and_then_every_five_seconds() {
         let (mut liveness, start) = start();
         let mut probed_at = vec![];
         let mut now = start;
@@ -280,15 +337,17 @@ mod tests {
             if let Some(request) = liveness.handle_timeout(now) {
                 probed_at.push((now - start).as_millis());
                 if now >= start + Duration::from_secs(1) {
-                    liveness.handle(addr(1), reply(request), now + ms(20));
+                    liveness.handle(addr(1), reply(request), now + ms(2));
                 }
             }
         }
         assert_eq!(
             probed_at,
-            [0, 20, 60, 140, 300, 620, 1120, 6120, 11120, 16120]
+            [
+                0, 20, 60, 140, 300, 620, 1120, 1170, 1220, 1270, 6270, 11270, 16270
+            ]
         );
-        assert_eq!(liveness.rtt(), Some(ms(20)));
+        assert_eq!(liveness.rtt(), Some(ms(2)));
     }
 
     #[test]

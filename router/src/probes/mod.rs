@@ -1,4 +1,7 @@
-//! UDP probes: peer liveness and path MTU discovery.
+//! What probes show about the path to a peer: whether it works, how well, its MTU and its lanes.
 
+pub(crate) mod cost;
+pub(crate) mod lanes;
 pub(crate) mod liveness;
 pub(crate) mod path_mtu;
+pub(crate) mod quality;

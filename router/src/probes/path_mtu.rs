@@ -22,6 +22,7 @@
 use std::time::{Duration, Instant};
 
 use weft_wire::frame::ETHERNET_HEADER;
+use weft_wire::lane::Lane;
 use weft_wire::message::{MAX_FRAME_HEADER, Probe};
 use weft_wire::packet::OVERHEAD;
 
@@ -186,6 +187,7 @@ impl PathMtu {
         self.number = self.number.wrapping_add(1);
         Some(Probe {
             reply: false,
+            lane: Lane::MAIN,
             size: probing.size,
             number: self.number,
         })
@@ -493,6 +495,7 @@ mod tests {
         world.run(Duration::from_secs(1));
         let old = Probe {
             reply: true,
+            lane: Lane::MAIN,
             size: WANTED,
             number: world.path.number,
         };
@@ -509,6 +512,7 @@ mod tests {
         for number in [0, 1, 2, u32::MAX] {
             let answer = Probe {
                 reply: true,
+                lane: Lane::MAIN,
                 size: 1000,
                 number,
             };

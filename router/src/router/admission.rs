@@ -181,7 +181,7 @@ impl Router {
 
     /// Two connections with the same run of a peer.
     ///
-    /// The side with the smaller key keeps one that is established, else the one it dialled itself,
+    /// The side with the smaller key keeps one that works, else the one it dialled itself,
     /// else the first one. The other side follows: it switches to the new one when the first
     /// message arrives on it, except where the first side would keep the older one anyhow. In that
     /// case messages may date from before it saw the older one, so only that one's silence counts.
@@ -194,7 +194,9 @@ impl Router {
     ) -> Verdict {
         let we_decide = (*self.config.identity.public(), self.config.name) < peer;
         match (we_decide, link.side, holder.side) {
-            (true, _, _) if holder.is_established() => Verdict::Contest(held),
+            (true, _, _) if holder.is_established() || holder.up().is_some_and(Up::is_failing) => {
+                Verdict::Contest(held)
+            }
             (true, Side::Initiator, Side::Responder) => Verdict::Replace(held),
             (true, _, _) => {
                 let text = "another connection between the two is being made";
@@ -266,20 +268,26 @@ impl Router {
     }
 
     fn contest(&mut self, over: ConnId, conn: ConnId, now: Instant) {
-        let Some(link) = self.conns.links.get_mut(&over) else {
+        let run = |conn| self.conns.links.get(&conn).map(run_of);
+        let is_same_run = run(over) == run(conn);
+        let Some(up) = self.conns.links.up_mut(over) else {
             return;
         };
-        if let Some(up) = link.up_mut() {
-            up.challenged = true;
-            if up.keys.can_send() {
-                let heartbeat = up.liveness.probe(now);
-                self.events.push_back(Event::SendHeartbeat {
-                    conn: over,
-                    heartbeat,
-                });
-            }
+        up.challenged = true;
+        // A peer that dials again may have lost the path of the old connection, and frames wait for the new one.
+        let patience = match up.carrier().rtt().filter(|_| is_same_run) {
+            Some(_) if !up.carrier().is_alive() => Duration::ZERO,
+            Some(rtt) => SHORT_CONTEST + rtt * 2,
+            None => CONTEST,
+        };
+        if up.keys.can_send() {
+            let (stream, liveness) = up.carrier_mut();
+            liveness.handle_no_traffic(now);
+            let (conn, heartbeat) = (stream.unwrap_or(over), liveness.probe(now));
+            self.events
+                .push_back(Event::SendHeartbeat { conn, heartbeat });
         }
-        let deadline = now + CONTEST;
+        let deadline = now + patience;
         self.set_stage(conn, Stage::Contest { over, deadline });
     }
 
@@ -300,6 +308,7 @@ impl Router {
         let liveness = Liveness::new(self.epoch, link.datagrams_to(), now);
         let path = PathMtu::new(self.config.mtu, now);
         let mut up = Up::new(keys, liveness, path, now);
+        up.has_more_paths = link.knows_paths && !self.conns.relays.contains(conn);
         up.synced = before.synced;
         up.is_public = before.is_public;
         up.announced = before.announced || !self.conns.relays.contains(conn);
@@ -375,5 +384,7 @@ const STANDBY: Duration = Duration::from_secs(10);
 /// How long the peer of a contested connection has to show that it lives. Over UDP it is asked at
 /// once; if that is broken, a control heartbeat comes within 5 s.
 const CONTEST: Duration = Duration::from_secs(6);
+/// The same for a second connection of the same run, where a mistake costs little.
+const SHORT_CONTEST: Duration = Duration::from_secs(1);
 /// How long to hold off: by then the other router may be gone or renamed.
 const HOLD_OFF: Duration = Duration::from_secs(60);

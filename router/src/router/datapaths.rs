@@ -71,6 +71,7 @@ impl Router {
             return;
         };
         let remote = up.liveness.remote().ip().to_canonical();
+        let via = self.mesh.routes().unicast.get(&hello.name);
         let conditions = Conditions {
             conn,
             addr: up.liveness.rtt().map(|_| remote),
@@ -79,6 +80,8 @@ impl Router {
             our_mtu: self.config.mtu,
             their_mtu: hello.mtu,
             established: link.is_established(),
+            // The route over a link that has just come up follows in a moment.
+            is_avoided: up.cost.published() > 0 && via.is_some_and(|via| *via != hello.name),
         };
         let peer = hello.name;
         let datapath = self

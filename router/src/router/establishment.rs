@@ -1,21 +1,19 @@
 //! A connection that is up: keys both ways, heartbeats both ways, ready both ways.
 //!
 //! ```text
-//!   Connected ─▶ Key ⇄ Key ─▶ UDP heartbeat answered ─▶ state in sync ─▶ Ready ⇄ Ready ─▶ Established
+//!   Connected ─▶ Key ⇄ Key ─▶ heartbeat answered ─▶ state in sync ─▶ Ready ⇄ Ready ─▶ Established
 //! ```
 //!
 //! Losing heartbeats briefly revokes `Ready`, so that frames take another route; losing them for
-//! longer ends the connection. Path MTU discovery runs alongside the heartbeats.
+//! longer ends the connection.
 
-use std::net::SocketAddr;
 use std::time::Instant;
 
 use weft_wire::PeerName;
 use weft_wire::control::{Control, RefusalReason, SessionKey};
-use weft_wire::message::Heartbeat;
 
+use crate::control::Side;
 use crate::neighbours::link::{HELLO_TIMEOUT, KEEPALIVE_TIMEOUT, Link, Stage};
-use crate::probes::path_mtu::PathMtu;
 use crate::{ConnId, Event};
 
 use super::name_of;
@@ -30,10 +28,18 @@ impl Router {
         if let Some(over) = over {
             self.replace(over, conn, now);
         }
+        let side = self.conns.links.get(&conn).map(|link| link.side);
         let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
             return;
         };
+        let side = side.filter(|_| up.has_more_paths);
         match message {
+            Control::StreamRequest if side == Some(Side::Responder) => {
+                self.ask_for_stream(conn, now)
+            }
+            Control::StreamTicket(ticket) if side == Some(Side::Initiator) => {
+                self.dial_stream(conn, ticket, now)
+            }
             Control::Gossip(_)
             | Control::Routed(_)
             | Control::FastDatapath(_)
@@ -42,7 +48,11 @@ impl Router {
             {
                 self.not_due(conn, name_of(&message), now);
             }
-            Control::Hello(_) | Control::Introduction(_) | Control::Join(_) => {
+            Control::Hello(_)
+            | Control::Introduction(_)
+            | Control::Join(_)
+            | Control::StreamRequest
+            | Control::StreamTicket(_) => {
                 self.not_due(conn, name_of(&message), now);
             }
             Control::Refusal(refusal) => self.end(conn, End::Refused(refusal), now),
@@ -73,36 +83,21 @@ impl Router {
                 .any(|up| up.keys.holds(receiver))
         };
         let peer = link.name();
+        let has_lanes = link.up().is_some_and(|up| up.has_more_paths);
         let key = link
             .up_mut()
             .map(|up| up.keys.offer(taken, &mut self.rng, now));
         self.conns.links.insert(conn, link);
         if let (Some(peer), Some(key)) = (peer, key) {
             let offer = Control::Key(key.clone());
-            self.events
-                .push_back(Event::InstallReceive { conn, peer, key });
+            self.events.push_back(Event::InstallReceive {
+                conn,
+                peer,
+                key,
+                has_lanes,
+            });
             self.send_control(conn, &offer, now);
         }
-    }
-
-    pub(super) fn take_heartbeat(
-        &mut self,
-        conn: ConnId,
-        from: SocketAddr,
-        heartbeat: Heartbeat,
-        now: Instant,
-    ) {
-        let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
-            return;
-        };
-        if let Some(addr) = up.liveness.handle(from, heartbeat, now) {
-            self.events.push_back(Event::Remote { conn, peer, addr });
-            self.on_path(conn, |path| path.begin(now));
-        }
-        self.proven(conn, now);
-        self.sign_of_life(conn, now);
-        self.update_ready(conn, now);
-        self.update_datapath(conn, now);
     }
 
     /// Checks a neighbour's liveness now. Call it twice a second for one whose failure must be detected quickly.
@@ -115,22 +110,9 @@ impl Router {
             .find(|(_, link)| is_it(link))
             .map(|(&conn, _)| conn);
         if let Some(up) = found.and_then(|conn| self.conns.links.up_mut(conn)) {
-            up.liveness.handle_no_traffic(now);
+            up.carrier_mut().1.handle_no_traffic(now);
         }
         self.finish(now);
-    }
-
-    /// Updates a path's MTU state, and emits an event if the limit changes.
-    pub(super) fn on_path(&mut self, conn: ConnId, happen: impl FnOnce(&mut PathMtu)) {
-        let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
-            return;
-        };
-        let before = up.path.limit();
-        happen(&mut up.path);
-        let limit = up.path.limit();
-        if limit != before {
-            self.events.push_back(Event::Limit { conn, peer, limit });
-        }
     }
 
     /// Tells the other side when we become ready for frames, or cease to be.
@@ -138,7 +120,7 @@ impl Router {
         let Some(up) = self.conns.links.up_mut(conn) else {
             return;
         };
-        let ready = up.synced && up.liveness.is_alive();
+        let ready = up.synced && up.carrier().is_alive();
         if ready != up.we_ready {
             let before = up.is_established();
             up.we_ready = ready;
@@ -179,7 +161,7 @@ impl Router {
                 } else if Self::is_hopeless(up, now) {
                     let refusal = relayed_control::in_vain(up.liveness.remote());
                     self.end(conn, End::Refuse(refusal), now);
-                } else if up.liveness.is_dead(now) {
+                } else if now >= up.dead_at() {
                     let text = format!("is UDP port {} open?", up.liveness.remote().port());
                     self.refuse(conn, RefusalReason::NoHeartbeat, &text, now);
                 } else {
@@ -207,29 +189,7 @@ impl Router {
         if rekey {
             self.offer_key(conn, now);
         }
-        self.update_ready(conn, now);
-    }
-
-    /// Sends the heartbeats and path MTU probes that are due.
-    fn ask(&mut self, conn: ConnId, now: Instant) {
-        let up = self.conns.links.up_mut(conn);
-        let Some(up) = up.filter(|up| up.keys.can_send()) else {
-            return;
-        };
-        let question = up.liveness.handle_timeout(now);
-        let (reachability, is_there) = (up.reachability(), up.announced);
-        if let Some(heartbeat) = question {
-            self.events
-                .push_back(Event::SendHeartbeat { conn, heartbeat });
-            self.punch(conn, heartbeat);
-        }
-        // A member may give a third party's address for its peer, which must not be sent long datagrams.
-        let mut probe = None;
-        if is_there {
-            self.on_path(conn, |path| probe = path.handle_timeout(reachability, now));
-        }
-        let probe = probe.map(|probe| Event::SendProbe { conn, probe });
-        self.events.extend(probe);
+        self.review_path(conn, now);
     }
 
     fn take_key(&mut self, conn: ConnId, key: SessionKey, now: Instant) {
@@ -249,6 +209,7 @@ impl Router {
             remote,
             limit,
             joins,
+            has_lanes: up.has_more_paths,
         });
         if renew {
             self.offer_key(conn, now);

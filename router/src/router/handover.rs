@@ -14,13 +14,17 @@ use weft_trust::Certificate;
 use weft_wire::PeerName;
 use weft_wire::control::Control;
 use weft_wire::handover::{Bytes, Moment};
+use weft_wire::lane::Lanes;
 
 use super::Router;
 use crate::control::{Channel, HandedChannel, Side};
 use crate::fast_datapath::{FastDatapath, HandedDatapath};
 use crate::key_rotation::Keys;
+use crate::neighbours::fallback::{self, DataStream, Fallback};
 use crate::neighbours::link::{Link, Origin, Stage, Up};
 use crate::neighbours::relayed::Relay;
+use crate::probes::cost::Cost;
+use crate::probes::lanes::LaneProbes;
 use crate::probes::liveness::{HandedLiveness, Liveness};
 use crate::probes::path_mtu::PathMtu;
 use crate::{ConnId, Event, Identity, Target};
@@ -75,6 +79,8 @@ struct Connection {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     certificate: Option<Certificate>,
     joins: bool,
+    #[serde(default)]
+    paths: Paths,
     is_trusted: bool,
     keys: Keys<Moment>,
     liveness: HandedLiveness,
@@ -86,11 +92,28 @@ struct Connection {
     datapath: Option<HandedDatapath>,
 }
 
+/// What a connection has beside UDP's main lane.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+struct Paths {
+    has_more: bool,
+    lanes: Lanes,
+    stream: Option<(ConnId, HandedLiveness)>,
+    in_use: Option<ConnId>,
+    cost: u16,
+}
+
 impl HandedRouter {
-    /// The connections that need a TCP stream.
+    /// The control connections and data streams that need a TCP connection.
     pub fn streams(&self) -> impl Iterator<Item = ConnId> {
         let direct = self.connections.iter().filter(|one| one.relay.is_none());
-        direct.map(|one| one.conn)
+        direct.flat_map(Connection::streams)
+    }
+}
+
+impl Connection {
+    fn streams(&self) -> impl Iterator<Item = ConnId> + use<> {
+        let data = self.paths.stream.as_ref().map(|(id, _)| *id);
+        [self.conn].into_iter().chain(data)
     }
 }
 
@@ -155,12 +178,13 @@ impl Router {
                 .map(|conn| Event::Uninstall { conn }),
         );
         for connection in handed.connections {
-            let conn = connection.conn;
+            let (conn, streams) = (connection.conn, connection.streams());
             let is_same =
                 may_go_on && connection.is_trusted == self.config.trusts(connection.remote.ip());
             if !is_same || self.resume_connection(connection, now).is_none() {
+                self.events.push_back(Event::Uninstall { conn });
                 self.events
-                    .extend([Event::Uninstall { conn }, Event::Close { conn }]);
+                    .extend(streams.map(|conn| Event::Close { conn }));
             }
         }
         self.links_changed = true;
@@ -221,6 +245,16 @@ impl Router {
                 .or(self.certificates().get(&hello.name))
                 .cloned(),
             joins: link.joins,
+            paths: Paths {
+                has_more: up.has_more_paths,
+                lanes: up.lanes.open(),
+                stream: up
+                    .fallback
+                    .probed()
+                    .map(|(id, stream)| (id, stream.hand_over(now))),
+                in_use: up.fallback.in_use,
+                cost: up.cost.published(),
+            },
             is_trusted: self.config.trusts(link.remote.ip()),
             keys: up.keys.by_clock(|at| Moment::of(at, now)),
             liveness: up.liveness.hand_over(now),
@@ -249,7 +283,23 @@ impl Router {
         let keys = handed.keys.by_clock(|moment| moment.at(now));
         let liveness = Liveness::resume(self.epoch, &handed.liveness, now);
         let path = PathMtu::resume(self.config.mtu, handed.limit, now);
+        let mut fallback = Fallback::default();
+        if let Some((id, handed)) = &handed.paths.stream {
+            let stream = Liveness::resume(self.epoch, handed, now);
+            fallback.dead_at = Some(stream.dead_at());
+            fallback.stream = Some(DataStream::new(
+                *id,
+                fallback::Stage::Probed(stream.into()),
+                now,
+            ));
+            self.conns.streams.insert(*id, conn);
+        }
+        fallback.in_use = handed.paths.in_use;
         let up = Up {
+            has_more_paths: handed.paths.has_more,
+            lanes: LaneProbes::new(handed.paths.lanes, now),
+            fallback,
+            cost: Cost::new(handed.paths.cost, now),
             // The neighbour's patience began with the predecessor's last one.
             keepalive_at: now,
             synced: handed.synced,

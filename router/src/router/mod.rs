@@ -6,6 +6,7 @@
 //! * `introduction.rs`, `trust.rs`: the network's settings, certificates and applicants.
 //! * `connection_budget.rs`: who is worth a connection when there are too many for all.
 //! * `establishment.rs`: a connection that is up: keys, heartbeats, readiness, time.
+//! * `paths.rs`, `data_streams.rs`: the path that its frames take, and TCP as the last resort.
 //! * `teardown.rs`: how a connection ends, and who is notified.
 //! * `event_queue.rs`: the order in which events reach the caller.
 //! * `datapaths.rs`: which peers the kernel carries frames to.
@@ -22,12 +23,14 @@
 
 mod admission;
 mod connection_budget;
+mod data_streams;
 mod datapaths;
 mod establishment;
 mod event_queue;
 mod handover;
 mod introduction;
 mod outbound;
+mod paths;
 mod relayed_control;
 mod report;
 mod revocation;
@@ -46,10 +49,10 @@ use rand_core::{Rng, SeedableRng};
 use thiserror::Error;
 use weft_wire::PeerName;
 use weft_wire::control::{Control, MAX_CONTROL, Refusal, RefusalReason, Routed};
-use weft_wire::message::{HOP_LIMIT, Heartbeat, Probe};
+use weft_wire::message::HOP_LIMIT;
 use zeroize::Zeroizing;
 
-use crate::ciphers::{emit, joins, parse, reads_introductions};
+use crate::ciphers::{emit, joins, knows_paths, parse, reads_introductions};
 use crate::control::{Channel, Credentials, Joining, Side, Step};
 use crate::dialling::discovery::Discovery;
 use crate::dialling::failures::Failures;
@@ -70,6 +73,7 @@ use teardown::End;
 pub use handover::HandedRouter;
 pub use introduction::NetworkSettings;
 pub use outbound::PeerInfo;
+pub use paths::Usage;
 
 /// The control side of one peer.
 #[derive(Debug)]
@@ -116,6 +120,8 @@ struct Conns {
     links: LinkTable,
     /// The connection of each peer.
     peers: BTreeMap<PeerName, ConnId>,
+    /// Data streams, each with the connection whose frames it carries.
+    streams: BTreeMap<ConnId, ConnId>,
     /// Those of `links` and `lingering` whose bytes go over other peers.
     relays: Relays,
     /// Refused connections; closed when the other side closes, or at their deadline.
@@ -229,6 +235,9 @@ impl Router {
 
     /// Bytes came over a control connection.
     pub fn handle_bytes(&mut self, conn: ConnId, bytes: &[u8], now: Instant) {
+        if let Some(owner) = self.conns.streams.get(&conn) {
+            return self.take_stream_preamble(*owner, bytes.len());
+        }
         let Some(link) = self.conns.links.get_mut(&conn) else {
             // The connection is lingering, or was closed while these bytes were in flight.
             return;
@@ -240,48 +249,16 @@ impl Router {
         self.finish(now);
     }
 
-    /// A control connection has ended, not by [`Event::Close`].
+    /// A control connection or a data stream has ended, not by [`Event::Close`].
     pub fn handle_closed(&mut self, conn: ConnId, why: String, now: Instant) {
+        if let Some(&owner) = self.conns.streams.get(&conn) {
+            self.set_stream(owner, None);
+            self.review_path(owner, now);
+        }
         if let Some(lingering) = self.conns.lingering.remove(&conn) {
             self.close(conn, lingering.place, now);
         }
         self.end(conn, End::Closed(why), now);
-        self.finish(now);
-    }
-
-    /// The data plane has opened a heartbeat that came over a session of this connection, and has answered
-    /// it if it was a request.
-    pub fn handle_heartbeat(
-        &mut self,
-        conn: ConnId,
-        from: SocketAddr,
-        heartbeat: Heartbeat,
-        now: Instant,
-    ) {
-        self.take_heartbeat(conn, from, heartbeat, now);
-        self.finish(now);
-    }
-
-    /// The data plane has opened the answer to a probe.
-    pub fn handle_probed(&mut self, conn: ConnId, answer: Probe, now: Instant) {
-        self.on_path(conn, |path| path.handle_answer(answer, now));
-        self.finish(now);
-    }
-
-    /// The kernel refused to send a datagram of this size to this connection's peer.
-    pub fn handle_too_long(&mut self, conn: ConnId, size: u16, now: Instant) {
-        self.on_path(conn, |path| path.handle_too_long(size, now));
-        self.finish(now);
-    }
-
-    /// Frames were recently sent to this connection's peer; `heard` says whether anything came back.
-    pub fn handle_traffic(&mut self, conn: ConnId, heard: bool, now: Instant) {
-        if let Some(up) = self.conns.links.up_mut(conn) {
-            up.path.handle_traffic(heard, now);
-            if !heard {
-                up.liveness.handle_no_traffic(now);
-            }
-        }
         self.finish(now);
     }
 
@@ -432,6 +409,7 @@ impl Router {
         let state = |conn: &ConnId| LinkState {
             established: self.conns.links.get(conn).is_some_and(Link::is_established),
             relayed: self.conns.relays.contains(*conn),
+            cost: self.conns.links.up(*conn).map(|up| up.cost.published()),
         };
         let peers = self.conns.peers.iter();
         peers
@@ -502,10 +480,11 @@ impl Router {
             Step::Secured { key, ciphers } => {
                 link.key = Some(key);
                 if let Origin::Target(target) = &link.origin {
-                    self.targets.has_key(target, key);
+                    self.targets.has_key(target, link.remote, key);
                 }
                 link.ciphers = parse(&ciphers);
                 link.joins = joins(&ciphers);
+                link.knows_paths = knows_paths(&ciphers);
                 link.reads_introductions = reads_introductions(&ciphers);
                 let side = link.side;
                 if link.reads_introductions && invitation.is_none() {
@@ -517,6 +496,7 @@ impl Router {
                     self.greet(conn, now);
                 }
             }
+            Step::DataStream(ticket) => self.accept_stream(conn, ticket, now),
             Step::Refused(refusal) | Step::Message(Control::Refusal(refusal)) => {
                 self.end(conn, End::Refused(refusal), now);
             }
@@ -711,6 +691,8 @@ fn name_of(message: &Control) -> &'static str {
         Control::Relayed(_) => "relayed piece",
         Control::Introduction(_) => "introduction",
         Control::Join(_) => "application",
+        Control::StreamRequest => "request for a data stream",
+        Control::StreamTicket(_) => "ticket for a data stream",
     }
 }
 

@@ -13,7 +13,7 @@ use crate::neighbours::link::Origin;
 use crate::{ConnId, Event, Target, TargetState, TargetStatus};
 
 use super::connection_budget::Slot;
-use super::{Conns, Router, report};
+use super::{Conns, Router};
 
 /// A peer's addresses, as learned through gossip.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -59,6 +59,7 @@ impl Router {
     pub fn handle_dialed(&mut self, conn: ConnId, remote: SocketAddr, now: Instant) {
         match self.conns.dials.remove(&conn) {
             Some(origin) => self.open(conn, Side::Initiator, remote, origin, now),
+            None if self.conns.streams.contains_key(&conn) => {}
             None => self.events.push_back(Event::Close { conn }),
         }
     }
@@ -67,6 +68,8 @@ impl Router {
     pub fn handle_dial_failed(&mut self, conn: ConnId, why: String, now: Instant) {
         if let Some(origin) = self.conns.dials.remove(&conn) {
             self.dial_ended(&origin, conn, &Ended::because(why), now);
+        } else if let Some(&owner) = self.conns.streams.get(&conn) {
+            self.set_stream(owner, None);
         }
     }
 
@@ -142,7 +145,7 @@ impl Router {
                 self.dial_relayed(conn, candidate, now);
                 continue;
             }
-            let target = report::target_of(&candidate);
+            let target = Target::from(candidate.address);
             self.dial(conn, Origin::Discovered(candidate), target);
         }
     }

@@ -8,6 +8,7 @@
 //! connection is relayed over another relayed one; the peer at the other end has the key that its name is made from,
 //! so nobody in between can impersonate it; what others make us send is bounded.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -185,19 +186,29 @@ impl Router {
         }
     }
 
-    /// Sends a heartbeat to every other address that a peer may have.
+    /// Sends a heartbeat to every other address that a peer may have: on a relayed connection, and on one that has just
+    /// fallen back to TCP.
     pub(super) fn punch(&mut self, conn: ConnId, heartbeat: Heartbeat) {
-        let peer = self.conns.relays.peer(conn);
-        let Some((peer, up)) = peer.zip(self.conns.links.up(conn)) else {
+        let link = self.conns.links.get(&conn);
+        let Some((peer, up)) = link.and_then(|link| link.name().zip(link.up())) else {
             return;
         };
-        if up.liveness.is_alive() || up.liveness.unanswered() > PUNCHES {
+        let most = match (self.conns.relays.contains(conn), up.fallback.in_use) {
+            (true, _) => PUNCHES,
+            (false, Some(_)) => 2 * PUNCHES,
+            (false, None) => return,
+        };
+        if up.liveness.is_alive() || up.liveness.unanswered() > most {
             return;
         }
         let remote = up.liveness.remote();
-        let others = self
+        let known = self
             .discovery
             .seen_at(peer)
+            .into_iter()
+            .chain(self.targets.addresses_of(peer));
+        let others = known
+            .collect::<BTreeSet<_>>()
             .into_iter()
             .filter(|to| *to != remote);
         let punches = others.map(|to| Event::PunchHole {

@@ -11,9 +11,7 @@ use crate::dialling::failures::Failure;
 use crate::dialling::schedule::Dial;
 use crate::dialling::targets::TargetStatus;
 use crate::neighbours::link::{Link, Origin, Stage, Up};
-use crate::{
-    ConnId, ConnectionState, ConnectionStatus, DatapathStatus, OwnLink, Target, TargetState,
-};
+use crate::{ConnId, ConnectionState, ConnectionStatus, DatapathStatus, OwnLink, TargetState};
 
 use super::Router;
 
@@ -84,17 +82,25 @@ impl Router {
             ConnectionState::Pending
         };
         let up = link.up();
+        let is_over_tcp = up.is_some_and(|up| up.fallback.in_use.is_some());
         ConnectionStatus {
             remote: Some(link.remote),
             target: match &link.origin {
                 Origin::Inbound | Origin::Relayed { .. } => None,
                 Origin::Target(target) => Some(target.clone()),
-                Origin::Discovered(candidate) => Some(target_of(candidate)),
+                Origin::Discovered(candidate) => Some(candidate.address.into()),
             },
             peer: link.peer(),
             suite: up.map(|up| up.keys.suite()),
-            rtt: up.and_then(|up| up.liveness.rtt()),
-            mtu: up.map(|up| up.path.mtu()),
+            rtt: up.and_then(|up| up.carrier().rtt()),
+            is_over_tcp,
+            mtu: up.map(|up| {
+                if is_over_tcp {
+                    self.config.mtu
+                } else {
+                    up.path.mtu()
+                }
+            }),
             datapath_status: match up.and(link.name()) {
                 Some(peer) => self.datapath_status(peer),
                 None => DatapathStatus::Sealed(None),
@@ -105,7 +111,9 @@ impl Router {
                     "checking whether another connection of this peer is alive".to_owned()
                 }
                 Stage::Standby { .. } => "the peer chooses between two connections".to_owned(),
-                Stage::Up(up) => self.over_others(conn, waits_for(up)),
+                Stage::Up(up) => {
+                    self.over_others(conn, waits_for(up).or_else(|| flaw(up)).unwrap_or_default())
+                }
             },
             datagrams: up.and_then(|up| up.liveness.rtt().map(|_| up.liveness.remote())),
             relayed: self.conns.relays.contains(conn),
@@ -143,7 +151,7 @@ impl Router {
                 let mut failing = self.discovery.failing();
                 let dial = failing.find(|(failing, _)| failing.peer == candidate.peer);
                 let error = dial.and_then(|(_, dial)| dial.error());
-                (target_of(candidate), error.map(str::to_owned))
+                (candidate.address.into(), error.map(str::to_owned))
             }
         };
         let state = match error {
@@ -159,12 +167,12 @@ impl Router {
     }
 }
 
-/// What keeps frames from flowing; empty if nothing does.
-fn waits_for(up: &Up) -> String {
+/// What keeps frames from flowing, if anything does.
+fn waits_for(up: &Up) -> Option<String> {
     let port = up.liveness.remote().port();
-    if !up.keys.can_send() {
+    Some(if !up.keys.can_send() {
         "waiting for the peer's key".to_owned()
-    } else if up.liveness.rtt().is_none() {
+    } else if up.carrier().rtt().is_none() {
         format!("waiting for a UDP heartbeat from port {port}")
     } else if !up.synced {
         "waiting for equal address rings and policies".to_owned()
@@ -173,8 +181,20 @@ fn waits_for(up: &Up) -> String {
     } else if !up.they_ready {
         "waiting for the peer to be ready".to_owned()
     } else {
-        String::new()
+        return None;
+    })
+}
+
+/// What is wrong with a path that frames can take.
+fn flaw(up: &Up) -> Option<String> {
+    if up.fallback.in_use.is_some() {
+        let port = up.liveness.remote().port();
+        return Some(format!(
+            "UDP does not pass, so frames take TCP or a detour, which is slower: open UDP port {port} both ways"
+        ));
     }
+    let lossy = "the path loses packets, so frames take a detour if there is one: check the network between the hosts";
+    up.liveness.quality.is_lossy().then(|| lossy.to_owned())
 }
 
 /// Targets that are dialled or connected show as connections already.
@@ -194,7 +214,7 @@ fn of_target(status: &TargetStatus) -> Option<ConnectionStatus> {
 
 fn of_discovered((candidate, dial): (Candidate, &Dial)) -> Option<ConnectionStatus> {
     Some(ConnectionStatus {
-        target: Some(target_of(&candidate)),
+        target: Some(candidate.address.into()),
         info: dial.error()?.to_owned(),
         relayed: candidate.relayed,
         retry_at: Some(dial.due_at()?),
@@ -211,13 +231,6 @@ fn of_failure(failure: &Failure) -> ConnectionStatus {
     }
 }
 
-pub(super) fn target_of(candidate: &Candidate) -> Target {
-    Target {
-        host: candidate.address.ip().to_string(),
-        port: Some(candidate.address.port()),
-    }
-}
-
 fn blank(outbound: bool, state: ConnectionState) -> ConnectionStatus {
     ConnectionStatus {
         outbound,
@@ -227,6 +240,7 @@ fn blank(outbound: bool, state: ConnectionState) -> ConnectionStatus {
         peer: None,
         suite: None,
         rtt: None,
+        is_over_tcp: false,
         mtu: None,
         datapath_status: DatapathStatus::Sealed(None),
         datagrams: None,

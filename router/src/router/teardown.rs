@@ -212,6 +212,7 @@ impl Router {
     /// Another connection takes the place of the one that ended, or the peer is gone.
     fn succeed(&mut self, conn: ConnId, link: &Link, end: &End, ended: &Ended, now: Instant) {
         if let Stage::Up(up) = &link.stage {
+            self.set_stream(conn, None);
             self.events.push_back(Event::Uninstall { conn });
             self.links_changed = true;
             if let Some(peer) = link.name() {

@@ -107,6 +107,17 @@ impl Graph {
         (0..self.names.len()).map(|peer| self.neighbours.of(peer))
     }
 
+    /// The same graph without some links. `is_left_out` must not depend on the order of their ends.
+    pub(crate) fn without(&self, is_left_out: impl Fn(Position, Position) -> bool) -> Self {
+        let mut neighbours = Lists::default();
+        for (at, list) in (0..).zip(self.lists()) {
+            let kept = list.iter().copied().filter(|to| !is_left_out(at, *to));
+            neighbours.push(&[&kept.collect::<Vec<_>>()]);
+        }
+        let names = self.names.clone();
+        Self { names, neighbours }
+    }
+
     fn insert(&mut self, name: PeerName) {
         let at = self.names.partition_point(|other| *other < name);
         if let Ok(position) = Position::try_from(at) {

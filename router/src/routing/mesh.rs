@@ -24,7 +24,7 @@ impl Mesh {
         let topology = Topology::new(us);
         let graphs = Graphs::new(&topology);
         Self {
-            routes: graphs.routes(us),
+            routes: graphs.routes(us, graphs.costs(&topology)),
             graphs,
             topology,
             due: None,
@@ -101,9 +101,10 @@ impl Mesh {
     /// Works out the routes; returns whether they changed.
     pub(crate) fn compute(&mut self) -> bool {
         self.due = None;
-        let changed = !self.routes.follow_from(&self.graphs);
+        let costs = self.graphs.costs(&self.topology);
+        let changed = !self.routes.follow_from(&self.graphs, &costs);
         if changed {
-            self.routes = self.graphs.routes(self.topology.us());
+            self.routes = self.graphs.routes(self.topology.us(), costs);
         }
         changed
     }

@@ -4,11 +4,11 @@
 //! [`Topology`]. Its answers fit together because each rule in it looks only at the topology and
 //! at names, never at who asks:
 //!
-//! * *Unicast* takes a path with the fewest hops. Each hop brings a frame one closer, so while views
+//! * *Unicast* takes a path of the least [cost](super::costs). Each hop leaves a frame less to pay, so while views
 //!   agree there is no loop.
 //! * A *flood* goes along the broadcast tree of its origin: every peer has one *parent*, a neighbour
 //!   one hop closer to the origin. We pass frames on to those whose parent we are. While views
-//!   agree, each peer therefore gets each frame exactly once.
+//!   agree, each peer therefore gets each frame exactly once. The trees leave out links that have a cheaper detour.
 //!
 //! Among several eligible parents, a peer takes the first by name, starting at the origin's name
 //! and wrapping around. All peers make the same choice, but it differs between origins, which
@@ -17,11 +17,13 @@
 //! While views differ, a frame may loop or arrive twice. The hop limit and
 //! `DuplicateFilter` take care of that.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::{Arc, OnceLock};
 
 use weft_wire::PeerName;
 
+use crate::routing::costs::Costs;
 use crate::routing::graph::{Counts, Graph, Position};
 use crate::routing::topology::Topology;
 
@@ -35,6 +37,7 @@ pub struct Routes {
     pub control: Arc<BTreeMap<PeerName, PeerName>>,
     us: PeerName,
     graphs: Graphs,
+    costs: Arc<Costs>,
     flood: OnceLock<BTreeMap<PeerName, Vec<PeerName>>>,
 }
 
@@ -43,7 +46,8 @@ pub struct Routes {
 /// For n peers with e connections between them the cost is O(e + n·log n), and O(n² + e·n / 64) for the
 /// trees, see `docs/internals/scale.md` for times.
 pub fn compute(topology: &Topology) -> Routes {
-    Graphs::new(topology).routes(topology.us())
+    let graphs = Graphs::new(topology);
+    graphs.routes(topology.us(), graphs.costs(topology))
 }
 
 /// The graphs for frames and for control messages; usually the same.
@@ -73,18 +77,24 @@ impl Graphs {
         Graph::forget(&mut self.control, peer);
     }
 
-    pub(crate) fn routes(&self, us: PeerName) -> Routes {
-        let unicast = Arc::new(next_hops(&self.frames, us));
-        let control = if self.frames == self.control {
+    /// The costs of the links that carry frames.
+    pub(crate) fn costs(&self, topology: &Topology) -> Costs {
+        Costs::new(&self.frames, topology)
+    }
+
+    pub(crate) fn routes(&self, us: PeerName, costs: Costs) -> Routes {
+        let unicast = Arc::new(next_hops(&self.frames, &costs, us));
+        let control = if costs.is_uniform() && self.frames == self.control {
             Arc::clone(&unicast)
         } else {
-            Arc::new(next_hops(&self.control, us))
+            Arc::new(next_hops(&self.control, &Costs::default(), us))
         };
         Routes {
             unicast,
             control,
             us,
             graphs: self.clone(),
+            costs: Arc::new(costs),
             flood: OnceLock::new(),
         }
     }
@@ -97,71 +107,72 @@ impl Routes {
     /// For each reachable origin, us included, the neighbours we send its flooded frames to, by
     /// name.
     pub fn flood(&self) -> &BTreeMap<PeerName, Vec<PeerName>> {
-        self.flood
-            .get_or_init(|| children_by_origin(&self.graphs.frames, self.us))
+        self.flood.get_or_init(|| {
+            let graph = &*self.graphs.frames;
+            let pruned = graph.without(|a, b| self.costs.has_detour(graph, a, b));
+            children_by_origin(&pruned, self.us)
+        })
     }
 
-    /// Whether these routes still match `graphs`: most changes in a large mesh do not affect them.
-    pub(crate) fn follow_from(&self, graphs: &Graphs) -> bool {
-        self.graphs == *graphs
+    /// Whether these routes still match `graphs` and `costs`: most changes in a large mesh do not affect them.
+    pub(crate) fn follow_from(&self, graphs: &Graphs, costs: &Costs) -> bool {
+        self.graphs == *graphs && *self.costs == *costs
     }
 }
 
 /// The other fields are derived from these.
 impl PartialEq for Routes {
     fn eq(&self, other: &Self) -> bool {
-        (self.us, &self.graphs) == (other.us, &other.graphs)
+        self.us == other.us && self.follow_from(&other.graphs, &other.costs)
     }
 }
 
 impl Eq for Routes {}
 
-/// The next hop to each reachable peer.
-fn next_hops(graph: &Graph, us: PeerName) -> BTreeMap<PeerName, PeerName> {
+/// The next hop to each reachable peer, by Dijkstra's algorithm.
+fn next_hops(graph: &Graph, costs: &Costs, us: PeerName) -> BTreeMap<PeerName, PeerName> {
     let Some(us) = graph.position(us) else {
         return BTreeMap::new();
     };
-    // How far each is, and the first hop to it; by levels, away from us.
-    let mut reached: Vec<Option<(usize, Position)>> = vec![None; graph.names().len()];
-    let mut level = vec![us];
-    if let Some(us) = reached.get_mut(usize::from(us)) {
-        *us = Some((0, NOBODY));
+    // The least cost to each that is known so far, and the first hop to each whose cost is final.
+    let mut least = vec![u32::MAX; graph.names().len()];
+    let mut hops: Vec<Option<Position>> = vec![None; least.len()];
+    let mut queue = BinaryHeap::from([Reverse((0, us))]);
+    if let Some(ours) = least.get_mut(usize::from(us)) {
+        *ours = 0;
     }
-    for distance in 1.. {
-        let mut next = Vec::new();
-        for peer in level.iter().flat_map(|above| graph.of(*above)) {
-            let Some(None) = reached.get(usize::from(*peer)) else {
-                continue;
-            };
-            let at = |peer: Position| reached.get(usize::from(peer)).copied().flatten();
-            let above = |peer| at(peer).is_some_and(|(far, _)| far + 1 == distance);
-            let Some(parent) = parent(graph, *peer, *peer, above) else {
-                continue;
-            };
-            // The first hop to a peer is the first hop to its parent, or itself beside us.
-            let hop = at(parent)
-                .filter(|_| parent != us)
-                .map_or(*peer, |(_, hop)| hop);
-            if let Some(reached) = reached.get_mut(usize::from(*peer)) {
-                *reached = Some((distance, hop));
+    while let Some(Reverse((cost, peer))) = queue.pop() {
+        let cost_of = |peer: Position| least.get(usize::from(peer)).copied();
+        if cost_of(peer) != Some(cost) {
+            continue;
+        }
+        let is_above = |above| cost_of(above) == cost.checked_sub(costs.of(above, peer));
+        // The first hop to a peer is the first hop to its parent, or itself beside us.
+        let hop = parent(graph, peer, peer, is_above).map(|parent| {
+            hops.get(usize::from(parent))
+                .copied()
+                .flatten()
+                .unwrap_or(peer)
+        });
+        if let Some(own) = hops.get_mut(usize::from(peer)) {
+            *own = hop;
+        }
+        for next in graph.of(peer) {
+            let onward = cost + costs.of(peer, *next);
+            if let Some(known) = least
+                .get_mut(usize::from(*next))
+                .filter(|known| onward < **known)
+            {
+                *known = onward;
+                queue.push(Reverse((onward, *next)));
             }
-            next.push(*peer);
         }
-        if next.is_empty() {
-            break;
-        }
-        level = next;
     }
-    graph
-        .names()
-        .iter()
-        .zip(reached)
-        .filter_map(|(name, reached)| Some((*name, graph.name(reached?.1)?)))
+    let named = graph.names().iter().zip(hops);
+    named
+        .filter_map(|(name, hop)| Some((*name, graph.name(hop?)?)))
         .collect()
 }
-
-/// The first hop from us to us.
-const NOBODY: Position = Position::MAX;
 
 /// Our children in the tree of each origin that reaches us.
 fn children_by_origin(graph: &Graph, us: PeerName) -> BTreeMap<PeerName, Vec<PeerName>> {

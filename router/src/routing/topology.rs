@@ -27,16 +27,18 @@ pub struct LinkState {
     pub established: bool,
     /// Its control connection is relayed: it carries frames, but no control messages of other peers.
     pub relayed: bool,
+    /// How much worse than a perfect link it is, in milliseconds; `None` from a peer that routes by hops alone.
+    pub cost: Option<u16>,
 }
 
 #[cfg(test)]
 impl LinkState {
     /// The state of a connection that is not relayed.
     pub(crate) const fn direct(established: bool) -> Self {
-        let relayed = false;
         Self {
             established,
-            relayed,
+            relayed: false,
+            cost: Some(0),
         }
     }
 }

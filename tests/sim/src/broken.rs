@@ -7,6 +7,7 @@ use weft_ipam::{Rule, Rules};
 use crate::chaos::chaos;
 use crate::decisions::decisions;
 use crate::operations::{conversion, objects, revocation, rotation};
+use crate::paths::paths;
 use crate::peer::Settings;
 use crate::reclaim::reclaim;
 use crate::rogue::rogue;
@@ -274,7 +275,11 @@ const NARROW: u64 = 4;
 pub(crate) type Story = fn(u64, Broken) -> World;
 
 /// The stories of networks with certificates, which are asked for by name.
-pub(crate) const NAMED: [(&str, Story); 2] = [("rogue", rogue), ("conversion", conversion)];
+pub(crate) const NAMED: [(&str, Story); 3] = [
+    ("rogue", rogue),
+    ("conversion", conversion),
+    ("paths", paths),
+];
 
 /// What a seed stands for: one narrow story, faults of all kinds, or a network that is operated among faults.
 pub(crate) fn story(seed: u64, broken: Broken) -> World {

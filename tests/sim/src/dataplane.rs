@@ -22,6 +22,7 @@ use weft_wire::{Frame, MacAddr, Network, PeerName};
 
 use crate::broken::Broken;
 use crate::peer::DNS;
+use crate::underlay::End;
 use crate::world::World;
 
 pub(crate) struct Receiver {
@@ -44,7 +45,20 @@ impl Receiver {
 pub(crate) struct Egress {
     pub(crate) peer: PeerName,
     session: Arc<SendSession>,
-    remote: SocketAddr,
+    carrier: Carrier,
+}
+
+/// A path to a neighbour.
+#[derive(Clone, Copy)]
+enum Carrier {
+    Udp(SocketAddr),
+    Tcp(ConnId),
+}
+
+impl Carrier {
+    fn of(stream: Option<ConnId>, remote: SocketAddr) -> Self {
+        stream.map_or(Self::Udp(remote), Self::Tcp)
+    }
 }
 
 /// What frames are forwarded by; replaced as a whole.
@@ -95,7 +109,7 @@ impl World {
                 let egress = Egress {
                     peer: s.peer,
                     session: s.send.clone(),
-                    remote: s.remote,
+                    carrier: Carrier::of(s.stream, s.remote),
                 };
                 (s.peer, egress)
             })
@@ -153,17 +167,47 @@ impl World {
         }
     }
 
-    /// A datagram came in.
-    pub(crate) fn receive(&mut self, n: usize, from: SocketAddr, mut bytes: Vec<u8>) {
+    /// A datagram came over a data stream.
+    pub(crate) fn receive_record(
+        &mut self,
+        (n, run, stream): End,
+        from: SocketAddr,
+        bytes: Vec<u8>,
+    ) {
+        if let Some(up) = self.peers[n].running(run) {
+            assert!(
+                up.streams.contains_key(&stream),
+                "n{n} reads a record as control"
+            );
+            self.sight("datagrams over TCP");
+            self.receive(n, from, Some(stream), bytes);
+            self.work(n);
+        }
+    }
+
+    /// A datagram came in, by UDP or over this stream.
+    pub(crate) fn receive(
+        &mut self,
+        n: usize,
+        from: SocketAddr,
+        stream: Option<ConnId>,
+        mut bytes: Vec<u8>,
+    ) {
         if self.peers[n].up.is_none() {
             return;
         }
-        if let Err(reason) = self.open(n, from, &mut bytes) {
+        if let Err(reason) = self.open(n, from, stream, &mut bytes) {
             *self.model.drops.entry(reason.index()).or_default() += 1;
         }
     }
 
-    fn open(&mut self, n: usize, from: SocketAddr, bytes: &mut [u8]) -> Result<(), DropReason> {
+    fn open(
+        &mut self,
+        n: usize,
+        from: SocketAddr,
+        stream: Option<ConnId>,
+        bytes: &mut [u8],
+    ) -> Result<(), DropReason> {
         let (now, broken) = (self.clock(n), self.broken);
         let us = self.peers[n].name;
         let up = self.peers[n].up.as_mut().unwrap();
@@ -182,15 +226,17 @@ impl World {
         let accepts = accepts.then_some(()).ok_or(DropReason::NotReady);
         match message {
             Message::Heartbeat(heartbeat) => {
-                self.input(n, Input::Heartbeat(conn, from, heartbeat));
+                self.input(n, Input::Heartbeat(stream.unwrap_or(conn), from, heartbeat));
                 if let Some(answer) = heartbeat.answer() {
-                    self.answer(n, conn, from, &answer.emit());
+                    self.send_short(n, conn, Carrier::of(stream, from), &answer.emit());
                 }
                 Ok(())
             }
             Message::Probe(probe) => {
                 match probe.answer() {
-                    Some(answer) => self.answer(n, conn, from, &answer.emit()),
+                    Some(answer) => {
+                        self.send_short(n, conn, Carrier::of(stream, from), &answer.emit())
+                    }
                     None => self.input(n, Input::Probed(conn, probe)),
                 }
                 Ok(())
@@ -316,7 +362,7 @@ impl World {
     ) -> Result<(), DropReason> {
         let egress = self.peers[n].up().forwarding.next_hops.get(&to).cloned();
         let egress = egress.ok_or(DropReason::NoRoute)?;
-        self.seal(n, &egress.session, egress.remote, header, rest);
+        self.seal(n, &egress.session, egress.carrier, header, rest);
         Ok(())
     }
 
@@ -331,48 +377,41 @@ impl World {
         let along = flood.get(&header.origin).cloned();
         let along = along.ok_or(DropReason::NoRoute)?;
         for egress in along.iter().filter(|egress| Some(egress.peer) != from) {
-            self.seal(n, &egress.session, egress.remote, &header.emit(), frame);
+            self.seal(n, &egress.session, egress.carrier, &header.emit(), frame);
         }
         Ok(())
     }
 
-    pub(crate) fn send_heartbeat(&mut self, n: usize, conn: ConnId, heartbeat: Heartbeat) {
-        if let Some(session) = self.peers[n].up().sessions.get(&conn) {
-            let (send, remote) = (session.send.clone(), session.remote);
-            self.seal(n, &send, remote, &heartbeat.emit(), &[]);
+    /// Over a data stream, or by UDP to the peer of a connection.
+    pub(crate) fn send_heartbeat(&mut self, n: usize, path: ConnId, heartbeat: Heartbeat) {
+        let up = self.peers[n].up();
+        if let Some(&conn) = up.streams.get(&path) {
+            self.send_short(n, conn, Carrier::Tcp(path), &heartbeat.emit());
+        } else if let Some(session) = up.sessions.get(&path) {
+            self.punch(n, path, session.remote, heartbeat);
         }
     }
 
     pub(crate) fn punch(&mut self, n: usize, conn: ConnId, to: SocketAddr, heartbeat: Heartbeat) {
-        if let Some(session) = self.peers[n].up().sessions.get(&conn) {
-            let send = session.send.clone();
-            self.seal(n, &send, to, &heartbeat.emit(), &[]);
-        }
+        self.send_short(n, conn, Carrier::Udp(to), &heartbeat.emit());
     }
 
     pub(crate) fn send_probe(&mut self, n: usize, conn: ConnId, probe: Probe) {
         if let Some(session) = self.peers[n].up().sessions.get(&conn) {
             let (send, remote) = (session.send.clone(), session.remote);
             let padding = vec![0; usize::from(probe.size) - OVERHEAD - PROBE_LEN];
-            self.seal(n, &send, remote, &probe.emit(), &padding);
+            self.seal(n, &send, Carrier::Udp(remote), &probe.emit(), &padding);
         }
     }
 
-    fn answer(&mut self, n: usize, conn: ConnId, to: SocketAddr, answer: &[u8]) {
+    fn send_short(&mut self, n: usize, conn: ConnId, to: Carrier, message: &[u8]) {
         if let Some(session) = self.peers[n].up().sessions.get(&conn) {
             let send = session.send.clone();
-            self.seal(n, &send, to, answer, &[]);
+            self.seal(n, &send, to, message, &[]);
         }
     }
 
-    fn seal(
-        &mut self,
-        n: usize,
-        session: &SendSession,
-        to: SocketAddr,
-        header: &[u8],
-        rest: &[u8],
-    ) {
+    fn seal(&mut self, n: usize, session: &SendSession, to: Carrier, header: &[u8], rest: &[u8]) {
         let mut datagram = vec![0; HEADER_LEN];
         datagram.extend_from_slice(header);
         datagram.extend_from_slice(rest);
@@ -381,7 +420,10 @@ impl World {
         let Header { receiver, counter } = Header::parse(&datagram).unwrap();
         let last = self.model.counters.insert((n, receiver), counter.0);
         assert!(last < Some(counter.0), "n{n} has used a nonce twice");
-        self.send_datagram(n, to, &datagram);
+        match to {
+            Carrier::Udp(to) => self.send_datagram(n, to, &datagram),
+            Carrier::Tcp(stream) => self.send_record(self.end(n, stream), datagram),
+        }
     }
 
     fn inject(&mut self, n: usize, bytes: &[u8], source: PeerName) {

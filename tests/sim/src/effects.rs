@@ -122,7 +122,26 @@ impl World {
         match event {
             Event::Dial { conn, target } => self.dial(self.end(n, conn), &target),
             Event::Transmit { conn, bytes } => self.transmit(self.end(n, conn), bytes),
-            Event::Close { conn } => self.close(self.end(n, conn)),
+            Event::Close { conn } => {
+                self.up(n).streams.remove(&conn);
+                self.close(self.end(n, conn));
+            }
+            Event::InstallStream {
+                conn,
+                stream,
+                opening,
+            } => {
+                self.up(n).streams.insert(stream, conn);
+                if !opening.is_empty() {
+                    self.transmit(self.end(n, stream), opening);
+                }
+            }
+            Event::Carrier { conn, stream, .. } => {
+                if let Some(session) = self.up(n).sessions.get_mut(&conn) {
+                    session.stream = stream;
+                    self.up(n).stale = true;
+                }
+            }
             Event::InstallSend {
                 conn,
                 peer,
@@ -131,11 +150,19 @@ impl World {
                 ..
             } => {
                 let send = SendSession::new(key.suite, &key.key, key.receiver).into();
-                let session = Session { peer, send, remote };
+                let stream = self.up(n).sessions.get(&conn).and_then(|old| old.stream);
+                let session = Session {
+                    peer,
+                    send,
+                    remote,
+                    stream,
+                };
                 self.up(n).sessions.insert(conn, session);
                 self.up(n).stale = true;
             }
-            Event::InstallReceive { conn, peer, key } => {
+            Event::InstallReceive {
+                conn, peer, key, ..
+            } => {
                 let session = RecvSession::new(key.suite, &key.key);
                 let receiver = Receiver {
                     conn,
@@ -169,8 +196,8 @@ impl World {
                 up.receivers.retain(|_, receiver| receiver.conn != conn);
                 up.stale = true;
             }
-            // Frames are small here.
-            Event::Limit { .. } => {}
+            // Frames are small here, and neither TCP nor UDP, so all take the main lane.
+            Event::Limit { .. } | Event::Lanes { .. } => {}
             event => panic!("{event:?} is the peer's own business"),
         }
     }

@@ -36,6 +36,7 @@ impl World {
         for receiver in successor.receivers.values_mut() {
             receiver.session = RecvSession::resume(&receiver.session.hand_over()).unwrap();
         }
+        successor.streams = old.streams;
         successor.numbers = old.numbers;
         self.close_pipes_of(n, |conn| !streams.contains(&conn));
         self.forget_requests(n);

@@ -79,6 +79,8 @@ pub(crate) struct Up {
     /// Bytes of gossip so far.
     pub(crate) gossip_sent: u64,
     pub(crate) sessions: BTreeMap<ConnId, Session>,
+    /// Data streams, each with its connection.
+    pub(crate) streams: BTreeMap<ConnId, ConnId>,
     pub(crate) stale: bool,
     pub(crate) forwarding: Forwarding,
     pub(crate) receivers: BTreeMap<ReceiverIndex, Receiver>,
@@ -114,6 +116,8 @@ pub(crate) struct Session {
     pub(crate) peer: PeerName,
     pub(crate) send: Arc<SendSession>,
     pub(crate) remote: SocketAddr,
+    /// The data stream that frames take.
+    pub(crate) stream: Option<ConnId>,
 }
 
 impl Settings {
@@ -299,6 +303,7 @@ impl World {
             requests: BTreeMap::new(),
             gossip_sent: 0,
             sessions: BTreeMap::new(),
+            streams: BTreeMap::new(),
             stale: true,
             receivers: BTreeMap::new(),
             duplicates: DuplicateFilter::default(),

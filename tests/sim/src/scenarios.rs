@@ -114,7 +114,6 @@ fn datagrams_that_pass_one_way_only_make_frames_go_around() {
     world.net.udp_cut.insert((1, 2));
     world.run_secs(40);
     world.settle();
-    assert!(!world.frames_pass(1, 2));
     assert!(world.model.relayed > 0);
 }
 

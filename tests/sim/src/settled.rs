@@ -281,7 +281,9 @@ impl World {
             .pipes
             .keys()
             .filter(|(n, r, _)| (*n, *r) == (a, run));
-        let (pipes, spare) = (pipes.count(), self.strangers(a));
+        let is_cut = |way| self.net.udp_cut.contains(&way);
+        let without_udp = (0..self.peers.len()).filter(|&b| is_cut((a, b)) || is_cut((b, a)));
+        let (pipes, spare) = (pipes.count(), self.strangers(a) + without_udp.count());
         (pipes > connected.len() + spare)
             .then(|| format!("{pipes} streams for {} peers", connected.len()))
     }
@@ -317,7 +319,8 @@ impl World {
         members: &[(usize, usize)],
         send: impl Fn(&mut Self, &[(usize, usize)]) -> Vec<Sent>,
     ) {
-        for _ in 0..5 {
+        // A link's first cost takes seconds to measure.
+        for _ in 0..20 {
             self.run_ms(500);
             let before = self.routes_of(members);
             let sent = send(self, members);

@@ -41,6 +41,14 @@ pub(crate) struct Weather {
     pub(crate) delay_ms: u64,
 }
 
+/// What is wrong with one direction between two peers, beside the weather.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Flaw {
+    pub(crate) delay: Duration,
+    /// Datagrams lost, per mille.
+    pub(crate) loss: u64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Underlay {
     pub(crate) weather: Weather,
@@ -48,6 +56,7 @@ pub(crate) struct Underlay {
     pub(crate) cut: BTreeSet<(usize, usize)>,
     pub(crate) udp_cut: BTreeSet<(usize, usize)>,
     pub(crate) dial_cut: BTreeSet<(usize, usize)>,
+    pub(crate) flaws: BTreeMap<(usize, usize), Flaw>,
     /// By the end that writes.
     pub(crate) pipes: BTreeMap<End, Pipe>,
     dialling: BTreeSet<End>,
@@ -76,6 +85,8 @@ pub(crate) struct Pipe {
 enum Item {
     Dialed(SocketAddr),
     Bytes(Vec<u8>),
+    /// A datagram in a data stream.
+    Record(Vec<u8>),
     End(&'static str),
 }
 
@@ -84,11 +95,14 @@ impl Underlay {
         !self.cut.contains(&(from, to))
     }
 
-    /// Whether two peers can have a connection: all passes both ways, and one can dial the other.
+    pub(crate) fn flaw(&self, from: usize, to: usize) -> Flaw {
+        self.flaws.get(&(from, to)).copied().unwrap_or_default()
+    }
+
+    /// Whether two peers can have a connection: TCP passes both ways, and one can dial the other.
     pub(crate) fn joins(&self, a: usize, b: usize) -> bool {
         let both = [(a, b), (b, a)];
-        both.iter()
-            .all(|way| !self.cut.contains(way) && !self.udp_cut.contains(way))
+        both.iter().all(|way| !self.cut.contains(way))
             && !both.iter().all(|way| self.dial_cut.contains(way))
     }
 
@@ -199,6 +213,12 @@ impl World {
         self.write(end, Item::Bytes(bytes));
     }
 
+    pub(crate) fn send_record(&mut self, end: End, datagram: Vec<u8>) {
+        self.net.carried.messages += 1;
+        self.net.carried.bytes += datagram.len() as u64 + TCP_HEADERS + ACK;
+        self.write(end, Item::Record(datagram));
+    }
+
     /// The peer at this end ends the connection, or the dial.
     pub(crate) fn close(&mut self, end: End) {
         self.net.dialling.remove(&end);
@@ -209,7 +229,8 @@ impl World {
     }
 
     fn write(&mut self, end: End, item: Item) {
-        let at = self.now + self.delay();
+        let to = self.net.pipes.get(&end).map_or(end.0, |pipe| pipe.to.0);
+        let at = self.now + self.delay() + self.net.flaw(end.0, to).delay;
         let Some(pipe) = self.net.pipes.get_mut(&end).filter(|pipe| !pipe.closed) else {
             return;
         };
@@ -259,9 +280,10 @@ impl World {
             Item::Bytes(bytes) if open => {
                 self.tell_end(to, Input::Bytes(to.2, bytes));
             }
+            Item::Record(datagram) if open => self.receive_record(to, address(from.0), datagram),
             Item::End(why) if open => self.closed(to, why),
             // Nobody has that connection there: the kernel says so.
-            Item::Bytes(_)
+            Item::Bytes(_) | Item::Record(_)
                 if self
                     .net
                     .pipes
@@ -270,7 +292,7 @@ impl World {
             {
                 self.closed(from, "connection reset by peer");
             }
-            Item::Bytes(_) | Item::End(_) | Item::Dialed(_) => {}
+            Item::Bytes(_) | Item::Record(_) | Item::End(_) | Item::Dialed(_) => {}
         }
     }
 
@@ -318,8 +340,8 @@ impl World {
         let Some(to) = peer_at(to).filter(|to| *to < self.peers.len()) else {
             return;
         };
-        let weather = self.net.weather;
-        let copies = match self.chance(weather.loss) {
+        let (weather, flaw) = (self.net.weather, self.net.flaw(from, to));
+        let copies = match self.chance(weather.loss + flaw.loss) {
             true => 0,
             false => 1 + u64::from(self.chance(weather.repeat)),
         };
@@ -329,14 +351,14 @@ impl World {
             _ => self.fault("datagram repeated"),
         }
         for _ in 0..copies {
-            let delay = self.delay();
+            let delay = self.delay() + flaw.delay;
             self.later(delay, Delivery::Datagram(from, to, bytes.to_vec()));
         }
     }
 
     pub(crate) fn datagram(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
         if self.net.passes(from, to) && !self.net.udp_cut.contains(&(from, to)) {
-            self.receive(to, address(from), bytes);
+            self.receive(to, address(from), None, bytes);
             self.work(to);
         }
     }

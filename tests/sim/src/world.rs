@@ -127,7 +127,6 @@ impl World {
     }
 
     /// So many peers on a good network, started, not connected.
-    #[cfg(test)]
     pub(crate) fn of(seed: u64, count: usize) -> Self {
         let mut world = Self::new(seed);
         world.net.weather.delay_ms = 20;

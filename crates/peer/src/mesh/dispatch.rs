@@ -66,6 +66,9 @@ impl Mesh {
             | RouterEvent::PunchHole { .. }
             | RouterEvent::SendProbe { .. }
             | RouterEvent::Limit { .. }
+            | RouterEvent::Lanes { .. }
+            | RouterEvent::InstallStream { .. }
+            | RouterEvent::Carrier { .. }
             | RouterEvent::Uninstall { .. }
             | RouterEvent::Message { .. }
             | RouterEvent::FastDatapath { .. }

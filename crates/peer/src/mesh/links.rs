@@ -181,6 +181,7 @@ impl Mesh {
         let state = |link: &Link| LinkState {
             established: link.established,
             relayed: link.relayed,
+            cost: link.cost,
         };
         let links = self.links.of(peer);
         let links = links.map(|(to, link)| (to, state(link))).collect();
@@ -215,5 +216,6 @@ const fn as_published(link: OwnLink) -> Link {
         address: link.address,
         datagrams: link.datagrams,
         relayed: link.state.relayed,
+        cost: link.state.cost,
     }
 }

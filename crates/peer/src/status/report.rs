@@ -52,7 +52,12 @@ impl Peer {
                 .collect(),
             kubernetes: self.cluster.report(),
             // Missing connections come first.
-            warnings: [self.missing_hosts(now), self.own_warnings(now)].concat(),
+            warnings: [
+                self.missing_hosts(now),
+                Vec::from_iter(self.without_udp()),
+                self.own_warnings(now),
+            ]
+            .concat(),
         };
         if let Some(why) = self.outbox.disk.failure() {
             self.blame_disk(&mut report, why);

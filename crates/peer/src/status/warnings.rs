@@ -98,6 +98,22 @@ impl Peer {
             .filter(|why| why == ALONE && !self.cluster.is_only_node())
     }
 
+    /// Neighbours that UDP does not reach.
+    pub(super) fn without_udp(&self) -> Option<String> {
+        let connections = self.mesh.router().connections().into_iter();
+        let peers = connections
+            .filter(|one| one.is_over_tcp)
+            .filter_map(|one| Some(one.peer?.0));
+        let hosts = self.mesh.display_names(peers.take(MAX_NAMED));
+        (!hosts.is_empty()).then(|| {
+            format!(
+                "UDP does not pass between this host and {}, so frames take TCP or a detour, which is slower: open UDP port {} both ways",
+                hosts.join(", "),
+                self.config.mesh.port
+            )
+        })
+    }
+
     /// The lost peers, and then the other hosts that are down.
     pub(super) fn missing_hosts(&self, now: Now) -> Vec<String> {
         let mut warnings = self.lost_peers(now);

@@ -39,6 +39,7 @@ impl World {
                 addr: Some(HOST.into()),
                 we_trust: true,
                 they_trust: true,
+                is_avoided: false,
                 our_mtu: MTU,
                 their_mtu: MTU,
                 established: true,

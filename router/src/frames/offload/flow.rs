@@ -69,6 +69,30 @@ pub fn checksum_place(frame: &[u8]) -> Option<Partial> {
     })
 }
 
+/// A number that all frames of one TCP or UDP flow have in common; `None` for other frames. The ports of UDP do not
+/// count, since the fragments of a long datagram lack them.
+pub(crate) fn flow_hash(frame: &[u8]) -> Option<u8> {
+    let (network, version) = network(frame)?;
+    let packet = frame.get(network..)?;
+    let (protocol, addresses) = match version {
+        Version::V4 => (*packet.get(9)?, packet.get(12..V4_LEN)?),
+        Version::V6 => (*packet.get(6)?, packet.get(8..V6_LEN)?),
+    };
+    let ports = match protocol {
+        TCP => checksum_place(frame).and_then(|place| quad(frame, place.start.into())),
+        UDP | IPV6_FRAGMENT => None,
+        _ => return None,
+    };
+    let words = addresses
+        .chunks(4)
+        .filter_map(|word| quad(word, 0))
+        .chain(ports);
+    // Fibonacci hashing, whose highest bits depend on all others.
+    let mix = |hash: u32, word: u32| (hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9);
+    let [highest, ..] = words.fold(0_u32, mix).to_be_bytes();
+    Some(highest.reverse_bits())
+}
+
 /// The layout of a frame that may be part of a super-frame: whole and valid in every length and
 /// checksum (but for the one that may be `unfinished`), nothing in it but what all frames of a run share or
 /// count. `None` for any other.
@@ -281,6 +305,7 @@ pub(super) const DONT_FRAGMENT: u16 = 0x4000;
 
 const TCP: u8 = 6;
 const UDP: u8 = 17;
+const IPV6_FRAGMENT: u8 = 44;
 const ETHERTYPE: usize = 12;
 const TAG: usize = 4;
 const IPV4: u16 = 0x0800;

@@ -33,6 +33,7 @@ mod testing;
 pub use big_tcp::BigPacket;
 pub use coalesce::{Coalesced, Coalescer};
 pub use flow::checksum_place;
+pub(crate) use flow::flow_hash;
 pub use resegment::{HEADROOM, Resegmenter, TAILROOM, unpadded};
 pub use segment::{SegmentError, Segmenter};
 pub use super_frame::{payload_size, super_frame_header};

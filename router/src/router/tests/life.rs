@@ -72,7 +72,7 @@ fn all_are_told_of_a_connection_once_it_is_established_or_a_second_old() {
 }
 
 #[test]
-fn without_udp_a_connection_fails_on_both_ends_with_the_port_to_open() {
+fn without_udp_or_a_data_stream_a_connection_fails_on_both_ends_with_the_port_to_open() {
     let mut net = Net::of(2);
     net.udp_shut.insert(1);
     net.connect(0, "n1");
@@ -140,7 +140,11 @@ fn a_cut_is_noticed_within_seconds_when_frames_are_sent() {
     while net.established(0, 1) {
         // As the caller does it: every 500 ms.
         net.run(Duration::from_millis(500));
-        net.nodes[0].router.handle_traffic(conn, false, net.now);
+        let usage = crate::Usage {
+            is_unanswered: true,
+            ..Default::default()
+        };
+        net.nodes[0].router.handle_traffic(conn, usage, net.now);
         net.work(0);
         assert!(net.now - cut < Duration::from_secs(4));
     }

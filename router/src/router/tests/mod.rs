@@ -2,6 +2,7 @@
 
 mod admission;
 mod datapaths;
+mod lanes;
 mod life;
 mod net;
 mod relayed_control;
@@ -33,6 +34,12 @@ impl Router {
         let due = self.conns.links.values().map(|link| link.poll_timeout().0);
         let first = self.conns.links.poll_timeout().map(|(at, _)| at);
         assert_eq!(due.min(), first, "the order is that of the connections");
+        let streams = self
+            .conns
+            .links
+            .iter()
+            .filter_map(|(conn, link)| Some((link.up()?.fallback.stream.as_ref()?.id, *conn)));
+        assert_eq!(streams.collect::<BTreeMap<_, _>>(), self.conns.streams);
         assert!(self.conns.released.is_empty());
         assert!(!self.links_changed);
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use weft_wire::control::{SessionKey, Suite};
+use weft_wire::lane::Lanes;
 use weft_wire::message::{Heartbeat, Probe};
 use weft_wire::packet::ReceiverIndex;
 use weft_wire::{Nickname, PeerName, PeerUid};
@@ -39,6 +40,8 @@ pub(super) struct Net {
     pub(super) holes: BTreeSet<(usize, usize)>,
     /// The longest datagram that gets through.
     pub(super) carries: u16,
+    /// The lanes on which nothing gets through.
+    pub(super) lanes_shut: Lanes,
     /// Nodes to whose VXLAN nothing gets through.
     pub(super) vxlan_shut: BTreeSet<usize>,
     /// Whether rings are found equal as soon as two peers are connected.
@@ -62,6 +65,8 @@ pub(super) struct Node {
     pub(super) admitted: BTreeMap<PeerName, Ipv4Addr>,
     /// Who carries frames to each peer, as it was said last.
     pub(super) datapaths: BTreeMap<PeerName, Datapath>,
+    /// The open lanes of the connection that reported them last.
+    pub(super) lanes: Lanes,
     pub(super) alive: bool,
 }
 
@@ -132,6 +137,7 @@ impl Net {
             deaf: BTreeSet::new(),
             holes: BTreeSet::new(),
             carries: 1472,
+            lanes_shut: Lanes::NONE,
             vxlan_shut: BTreeSet::new(),
             sync: true,
             trace: vec![],
@@ -161,6 +167,7 @@ impl Net {
             receiving: BTreeMap::new(),
             admitted: BTreeMap::new(),
             datapaths: BTreeMap::new(),
+            lanes: Lanes::NONE,
             alive: true,
         });
         n.into()
@@ -455,7 +462,9 @@ impl Net {
                 heartbeat,
             } => self.ask_at(n, conn, to, Asked::Heartbeat(heartbeat)),
             Event::SendProbe { conn, probe } => self.ask(n, conn, Asked::Probe(probe)),
-            Event::Limit { .. } => {}
+            // No data stream gets through here; the simulation has them.
+            Event::Limit { .. } | Event::InstallStream { .. } | Event::Carrier { .. } => {}
+            Event::Lanes { open, .. } => self.nodes[n].lanes = open,
             Event::Uninstall { conn } => {
                 self.nodes[n].sending.remove(&conn);
                 self.nodes[n].receiving.retain(|_, (held, _)| *held != conn);
@@ -534,7 +543,9 @@ impl Net {
         let to = nodes.position(|to| to.addr == remote || to.udp_from == remote);
         let fits = match asked {
             Asked::Heartbeat(_) => true,
-            Asked::Probe(probe) => probe.reply || probe.size <= self.carries,
+            Asked::Probe(probe) => {
+                probe.reply || (probe.size <= self.carries && !self.lanes_shut.contains(probe.lane))
+            }
         };
         let open = |to: &usize| fits && !self.is_cut(n, *to) && !self.udp_shut.contains(to);
         if let Some(to) = to.filter(open) {

@@ -1,18 +1,16 @@
-//! Waiting for whichever of several TAPs has a frame first.
+//! Waiting for whichever of several descriptors is ready first.
 //!
-//! One thread serves all networks except the default one. A thread that changes the set of TAPs interrupts the wait
-//! with a [`Waker`].
+//! One thread serves the TAPs of all networks except the default one, and another all data streams. A thread that changes
+//! such a set interrupts the wait with a [`Waker`].
 //!
 //! Invariant: a wake is never lost and never waits; several before the wait ends count as one.
 
 use std::io::{self, Read, Write};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
-use crate::tap::Tap;
 
 /// Ends a wait from another thread.
 #[derive(Debug)]
@@ -42,19 +40,18 @@ impl Waker {
     }
 }
 
-/// TAPs to wait for.
+/// Descriptors to wait for.
 #[derive(Debug)]
-pub struct Taps<'a> {
+pub struct Wait<'a> {
     waker: &'a Waker,
-    /// The waker, then the TAPs.
+    /// The waker, then the descriptors.
     polled: Vec<PollFd<'a>>,
 }
 
-impl<'a> Taps<'a> {
-    /// These, which have one queue each, until somebody wakes us.
-    pub fn new(taps: impl Iterator<Item = &'a Tap>, waker: &'a Waker) -> Self {
-        let taps = taps.map(|tap| tap.queue().as_fd());
-        let polled = [waker.far.as_fd()].into_iter().chain(taps);
+impl<'a> Wait<'a> {
+    /// For these to be readable, until somebody wakes us.
+    pub fn new(readable: impl Iterator<Item = BorrowedFd<'a>>, waker: &'a Waker) -> Self {
+        let polled = [waker.far.as_fd()].into_iter().chain(readable);
         let polled = polled.map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         Self {
             waker,
@@ -62,7 +59,20 @@ impl<'a> Taps<'a> {
         }
     }
 
-    /// Waits until a TAP has a frame or is gone, or until the deadline, if any. Returns whether the waker ended the
+    /// Also waits for those to be writable that are marked here, in order.
+    pub fn or_writable(&mut self, marks: impl Iterator<Item = bool>) {
+        for (polled, _) in self
+            .polled
+            .iter_mut()
+            .skip(1)
+            .zip(marks)
+            .filter(|(_, mark)| *mark)
+        {
+            polled.set_events(PollFlags::POLLIN | PollFlags::POLLOUT);
+        }
+    }
+
+    /// Waits until a descriptor is ready or broken, or until the deadline, if any. Returns whether the waker ended the
     /// wait.
     pub fn wait(&mut self, until: Option<Instant>) -> bool {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
@@ -78,7 +88,7 @@ impl<'a> Taps<'a> {
         woken
     }
 
-    /// Whether each TAP, in order, is ready to read.
+    /// Whether each descriptor, in order, is ready.
     pub fn ready(&self) -> impl Iterator<Item = bool> {
         self.polled.iter().skip(1).map(is_ready)
     }
@@ -93,7 +103,7 @@ mod tests {
     use super::*;
     use crate::bridge::{BridgeConfig, enslave_tap, ensure_bridge};
     use crate::links::wait_until_forwarding;
-    use crate::tap::HEADER_LEN;
+    use crate::tap::{HEADER_LEN, Tap};
     use crate::testing;
     use weft_wire::MacAddr;
 
@@ -102,7 +112,7 @@ mod tests {
         let waker = Waker::new().unwrap();
         waker.wake();
         waker.wake();
-        let mut taps = Taps::new([].into_iter(), &waker);
+        let mut taps = Wait::new([].into_iter(), &waker);
         assert!(taps.wait(None));
         std::thread::scope(|scope| {
             let waiting = scope.spawn(move || taps.wait(None));
@@ -132,7 +142,10 @@ mod tests {
             let frame = [frame, vec![0x88, 0xb5], vec![0; 46]].concat();
             container.send(&[0; HEADER_LEN], &frame).unwrap();
             let waker = Waker::new().unwrap();
-            let mut taps = Taps::new([&quiet, &port].into_iter(), &waker);
+            let mut taps = Wait::new(
+                [&quiet, &port].map(|tap| tap.queue().as_fd()).into_iter(),
+                &waker,
+            );
             assert!(!taps.wait(None));
             assert_eq!(taps.ready().collect::<Vec<_>>(), [false, true]);
 

@@ -1,0 +1,98 @@
+//! How sealed datagrams leave this host: on a lane of UDP, or in a data stream.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+
+use weft_linux::datagrams::{Sent, send_train};
+use weft_router::frames::drop_reason::DropReason;
+use weft_router::frames::session::SendSession;
+use weft_wire::lane::Lane;
+use weft_wire::message::HEARTBEAT_LEN;
+use weft_wire::packet::{HEADER_LEN, OVERHEAD, TAG_LEN};
+
+use super::data_stream::{DataStream, Written};
+use super::{Shared, add};
+
+/// A path to a neighbour.
+#[derive(Debug, Clone)]
+pub enum Carrier {
+    /// From the socket of this lane to this address.
+    Udp(Lane, SocketAddr),
+    /// In this stream.
+    Tcp(Arc<DataStream>),
+}
+
+/// The UDP sockets of a router.
+#[derive(Debug)]
+pub struct UdpSockets {
+    /// One for each receive thread, all at the router's port.
+    pub receiving: Vec<UdpSocket>,
+    /// One for each lane, the main one first, which is at that port too. All threads send on them.
+    pub lanes: Vec<UdpSocket>,
+}
+
+impl Shared {
+    /// Sends consecutive datagrams of `size` bytes without waiting, and counts them. What finds no room is dropped.
+    pub(super) fn transmit(
+        &self,
+        carrier: &Carrier,
+        train: &[u8],
+        size: usize,
+        is_urgent: bool,
+    ) -> Sent {
+        let count = train.len().div_ceil(size.max(1));
+        let sent = match carrier {
+            Carrier::Udp(lane, to) => match self.lanes.get(usize::from(lane.number())) {
+                Some(socket) => send_train(socket, train, size, self.sources.path_to(*to)),
+                None => Sent::default(),
+            },
+            Carrier::Tcp(stream) => {
+                let written = stream.send(train, size, is_urgent);
+                if written == Written::InPart {
+                    self.streams_waker.wake();
+                }
+                let datagrams = if written == Written::Dropped {
+                    0
+                } else {
+                    count
+                };
+                Sent {
+                    datagrams,
+                    ..Sent::default()
+                }
+            }
+        };
+        add(&self.counters.datagrams_sent, sent.datagrams);
+        let failed = count.saturating_sub(sent.datagrams + sent.too_long);
+        self.counters.drop(DropReason::SendFailed, failed);
+        sent
+    }
+
+    /// Seals and sends a message that is no longer than a heartbeat.
+    pub(super) fn send_short(&self, session: &SendSession, carrier: &Carrier, message: &[u8]) {
+        let mut room = [0; HEARTBEAT_LEN + OVERHEAD];
+        let end = HEADER_LEN + message.len();
+        if let Some(place) = room.get_mut(HEADER_LEN..end) {
+            place.copy_from_slice(message);
+        }
+        if let Some(datagram) = room.get_mut(..end + TAG_LEN) {
+            self.seal_and_send(session, carrier, datagram);
+        }
+    }
+
+    /// Seals a datagram laid out as header, message, tag, and sends it.
+    pub(super) fn seal_and_send(
+        &self,
+        session: &SendSession,
+        carrier: &Carrier,
+        datagram: &mut [u8],
+    ) -> Sent {
+        match session.seal(datagram) {
+            Ok(()) => self.transmit(carrier, datagram, datagram.len(), true),
+            Err(reason) => {
+                self.counters.drop(reason, 1);
+                Sent::default()
+            }
+        }
+    }
+}
