@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
@@ -485,7 +486,18 @@ pub(crate) fn shared_file(folder: &tempfile::TempDir, name: &str) -> (PathBuf, S
 /// The counters and gauges a router shows at `/metrics`, labels included in their names.
 #[track_caller]
 pub(crate) fn metrics(lab: &Lab, host: &str) -> BTreeMap<String, u64> {
+    // The router repeats an answer for a second, and callers compare counters.
+    static STALE_UNTIL: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+    let router = format!("{} {host}", lab.name());
+    let until = STALE_UNTIL.lock().unwrap().get(&router).copied();
+    thread::sleep(until.map_or(Duration::ZERO, |until| {
+        until.saturating_duration_since(Instant::now())
+    }));
     let lines = lab.task(host, &["http-get", "127.0.0.1:6782", "/metrics"]);
+    STALE_UNTIL
+        .lock()
+        .unwrap()
+        .insert(router, Instant::now() + Duration::from_secs(1));
     let values = lines.iter().filter(|line| !line.starts_with('#'));
     let values = values.filter_map(|line| {
         let (name, value) = line.rsplit_once(' ')?;
