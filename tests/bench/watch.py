@@ -12,6 +12,8 @@ import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from typing import Any
 
 WEFT = os.environ.get("WEFT", os.path.join(os.path.dirname(__file__), "../../target/release/weft"))
 MEASURE_SECONDS = 0.5
@@ -19,14 +21,15 @@ MEASURE_SECONDS = 0.5
 SETTLE_SECONDS = 0.5
 
 
-def start(place, *command, **options):
+def start(place: str, *command: str, **options: Any) -> subprocess.Popen[bytes]:
     return subprocess.Popen([WEFT, "lab", "exec", place, "--", *command], **options)
 
 
-def rate(counter):
+def rate(counter: subprocess.Popen[bytes]) -> float:
     """Bytes a second that the receiving container gets, once things have settled."""
 
-    def received():
+    def received() -> tuple[int, float]:
+        assert counter.stdin and counter.stdout
         counter.stdin.write(b"\n")
         return int(counter.stdout.readline()), time.monotonic()
 
@@ -37,7 +40,7 @@ def rate(counter):
     return (after - before) / (end - begin)
 
 
-def watched_rate(counter):
+def watched_rate(counter: subprocess.Popen[bytes]) -> float:
     quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL, "start_new_session": True}
     watchers = [start(host, "weft", "watch", **quiet) for host in ("host1", "host2")]
     measured = rate(counter)
@@ -49,7 +52,7 @@ def watched_rate(counter):
     return measured
 
 
-def log_ratios(pairs):
+def log_ratios(pairs: int) -> Iterator[float]:
     start("c2", "iperf3", "--server", "--daemon").wait()
     time.sleep(1)
     start("c1", "iperf3", "--client", "c2", "--time", "0", "--congestion", "cubic", stdout=subprocess.DEVNULL)
@@ -62,7 +65,7 @@ def log_ratios(pairs):
         yield math.log(rates[watched_rate] / rates[rate])
 
 
-def main():
+def main() -> None:
     pairs = int(sys.argv[1]) if len(sys.argv) > 1 else 100
     up = ["lab", "up", "--hosts", "2", "--containers", "1", "--", "--password", "a password for the benchmark"]
     subprocess.run([WEFT, *up], check=True, capture_output=True)

@@ -9,3 +9,9 @@ pub(crate) fn received(report: &str) -> Result<f64, String> {
     at.and_then(|at| words.get(at.checked_sub(1)?)?.parse().ok())
         .ok_or_else(|| format!("iperf3 says no rate:\n{report}"))
 }
+
+/// The middle one of several measurements.
+pub(crate) fn median(mut values: Vec<f64>) -> Option<f64> {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied()
+}

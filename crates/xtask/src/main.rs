@@ -14,6 +14,7 @@ mod fuzz;
 mod iperf;
 mod kubernetes;
 mod machines;
+mod overlays;
 mod prometheus;
 mod release;
 mod release_check;
@@ -72,6 +73,9 @@ cargo xtask msrv    whether the oldest supported compiler, that of Debian 13, ac
 cargo xtask bench [--instructions] [NAME]
                     how long each step of a frame's way takes, or how many instructions, counted by valgrind; only
                     benches with NAME in theirs, if it is given
+cargo xtask bench --overlays [ROUNDS [NAME]]
+                    weft beside kernel VXLAN, wireguard-go, nebula and the program in WEFT_RELEASED, or those with NAME
+                    in theirs; writes a table and a chart (root, five minutes for each of 3 rounds)
 cargo xtask bench --threads
                     throughput between one host and four others, by the number of its threads (root)
 cargo xtask fuzz [SECONDS]
@@ -111,6 +115,9 @@ fn main() -> ExitCode {
         ["bench"] => bench::time(""),
         ["bench", "--instructions"] => bench::count(""),
         ["bench", "--instructions", name] => bench::count(name),
+        ["bench", "--overlays"] => overlays::measure("3", ""),
+        ["bench", "--overlays", rounds] => overlays::measure(rounds, ""),
+        ["bench", "--overlays", rounds, name] => overlays::measure(rounds, name),
         ["bench", "--threads"] => threads::measure(),
         ["bench", name] => bench::time(name),
         ["fuzz"] => fuzz::fuzz("60"),
@@ -255,7 +262,12 @@ fn lint_scripts() -> Result<(), String> {
         .args(["tests/bench", "tests/docker"])
         .run()?;
     Step::new("their types", "/usr/bin/mypy")
-        .args(["--strict", "--cache-dir=target/mypy", "tests/docker"])
+        .args([
+            "--strict",
+            "--cache-dir=target/mypy",
+            "tests/bench",
+            "tests/docker",
+        ])
         .run()
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn measure() -> Result<(), String> {
     }
     println!("| `--threads` | sent, Gbit/s | received, Gbit/s |\n| --- | --- | --- |");
     for (threads, sent, received) in rows {
-        let (sent, received) = (median(sent), median(received));
+        let [sent, received] = [sent, received].map(|all| iperf::median(all).unwrap_or_default());
         println!("| {threads} | {sent:.1} | {received:.1} |");
     }
     Ok(())
@@ -76,9 +76,4 @@ impl Drop for Lab {
     fn drop(&mut self) {
         let _ = self.run("down", &[]);
     }
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or_default()
 }

@@ -1,0 +1,151 @@
+//! What is measured: a load, over an underlay.
+
+use serde_json::Value;
+
+use super::hosts::Hosts;
+
+/// One row of the table.
+pub(super) struct Case {
+    pub(super) name: &'static str,
+    pub(super) load: Load,
+    has_offloads: bool,
+    /// Which incoming packets the hosts drop, in the words of nftables.
+    drops: Option<&'static str>,
+}
+
+/// What the containers send.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Load {
+    /// So many TCP streams, in Gbit/s.
+    Streams(u8),
+    /// UDP datagrams of 64 bytes, in thousands that arrive each second.
+    SmallPackets,
+    /// Requests and replies of that size, in microseconds.
+    RoundTrip,
+}
+
+const fn case(
+    name: &'static str,
+    load: Load,
+    has_offloads: bool,
+    drops: Option<&'static str>,
+) -> Case {
+    Case {
+        name,
+        load,
+        has_offloads,
+        drops,
+    }
+}
+
+/// The last one leaves the contenders without UDP.
+pub(super) const CASES: [Case; 10] = [
+    case("1 stream, Gbit/s", Load::Streams(1), true, None),
+    case("4 streams", Load::Streams(4), true, None),
+    case("64-byte UDP, 1000/s", Load::SmallPackets, true, None),
+    case("round trip, µs", Load::RoundTrip, true, None),
+    case(
+        "no offloads: 1 stream, Gbit/s",
+        Load::Streams(1),
+        false,
+        None,
+    ),
+    case("no offloads: 4 streams", Load::Streams(4), false, None),
+    case(
+        "no offloads: 64-byte UDP, 1000/s",
+        Load::SmallPackets,
+        false,
+        None,
+    ),
+    case("no offloads: round trip, µs", Load::RoundTrip, false, None),
+    case(
+        "0.2 Gbit/s for each UDP flow: 8 streams",
+        Load::Streams(8),
+        true,
+        Some("meter flows { udp sport . udp dport limit rate over 25000000 bytes/second }"),
+    ),
+    case(
+        "UDP blocked: 1 stream",
+        Load::Streams(1),
+        true,
+        Some("meta l4proto udp"),
+    ),
+];
+
+const SECONDS: u8 = 3;
+
+impl Case {
+    /// `None` if the containers do not reach each other.
+    pub(super) fn measure(&self, hosts: &mut Hosts) -> Result<Option<f64>, String> {
+        let (on, off) = if self.has_offloads {
+            ("on", "off")
+        } else {
+            ("off", "on")
+        };
+        hosts.run_on_both(&format!("ethtool -K u0 tso {on} gso {on} tx-udp-segmentation {on} tx-udp_tnl-segmentation {on} tx-udp_tnl-csum-segmentation {on} gro {off}"))?;
+        let Some(drops) = self.drops else {
+            return self.load.measure(hosts).map(Some);
+        };
+        let chain = "chain in { type filter hook prerouting priority -400;";
+        hosts.run_on_both(&format!(
+            "nft 'table inet bench {{ {chain} iifname u0 {drops} drop; }}; }}'"
+        ))?;
+        let value = hosts.are_joined(8).then(|| self.load.measure(hosts));
+        hosts.run_on_both("nft delete table inet bench")?;
+        value.transpose()
+    }
+}
+
+impl Load {
+    fn measure(self, hosts: &mut Hosts) -> Result<f64, String> {
+        match self {
+            Self::Streams(count) => {
+                // BBR paces, and so measures the cost of waking up rather than that of a byte.
+                let end = iperf(hosts, &format!("-C cubic -O1 -P{count}"))?;
+                Ok(number(&end["sum_received"]["bits_per_second"])? / 1e9)
+            }
+            Self::SmallPackets => {
+                let sum = &iperf(hosts, "-u -b0 -l64")?["sum"];
+                let arrived = number(&sum["packets"])? - number(&sum["lost_packets"])?;
+                Ok(arrived / number(&sum["seconds"])? / 1e3)
+            }
+            Self::RoundTrip => {
+                // A second server finds the port taken, and ends.
+                hosts.spawn("c2", "sockperf server -p 11111")?;
+                hosts.wait("c2", "ss -Hlun | grep -q :11111")?;
+                let report = hosts.run(
+                    "c1",
+                    "sockperf ping-pong -i 10.32.0.2 -p 11111 -t 1 -m 64 --full-rtt",
+                )?;
+                let median = report
+                    .lines()
+                    .find(|line| line.contains("percentile 50.000"));
+                let median = median.and_then(|line| line.rsplit(' ').next()?.parse().ok());
+                median.ok_or_else(|| format!("sockperf says no median:\n{report}"))
+            }
+        }
+    }
+}
+
+/// The end of the report of one run.
+fn iperf(hosts: &mut Hosts, options: &str) -> Result<Value, String> {
+    hosts.wait("c2", "! ss -Hltn | grep -q :5201")?;
+    hosts.spawn("c2", "iperf3 -s -1")?;
+    hosts.wait("c2", "ss -Hltn | grep -q :5201")?;
+    let report = hosts.run(
+        "c1",
+        &format!("timeout 60 iperf3 -J -t{SECONDS} -c 10.32.0.2 {options}"),
+    )?;
+    let mut report: Value =
+        serde_json::from_str(&report).map_err(|error| format!("iperf3: {error}"))?;
+    match report["error"].as_str() {
+        Some(error) => Err(format!("iperf3: {error}")),
+        None => Ok(report["end"].take()),
+    }
+}
+
+fn number(value: &Value) -> Result<f64, String> {
+    value
+        .as_f64()
+        .ok_or_else(|| format!("iperf3 says {value} in place of a number"))
+}

@@ -1,0 +1,211 @@
+//! The overlays that are compared, each with its default settings.
+
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use super::hosts::{Hosts, SIDES, namespace};
+use crate::step::cargo;
+use crate::{built, debian, failed_at, write_file};
+
+/// One overlay.
+pub(super) struct Contender {
+    pub(super) name: &'static str,
+    pub(super) is_there: fn(&Programs) -> bool,
+    /// Joins the two containers.
+    pub(super) set_up: fn(&mut Hosts, &Programs) -> Result<(), String>,
+}
+
+pub(super) const CONTENDERS: [Contender; 6] = [
+    Contender {
+        name: "weft",
+        is_there: |_| true,
+        set_up: |hosts, programs| weft(hosts, &programs.weft, ""),
+    },
+    Contender {
+        name: "weft, last release",
+        is_there: |programs| programs.released.exists(),
+        set_up: |hosts, programs| weft(hosts, &programs.released, ""),
+    },
+    Contender {
+        name: "wireguard-go",
+        is_there: Programs::has_peers,
+        set_up: wireguard,
+    },
+    Contender {
+        name: "nebula",
+        is_there: Programs::has_peers,
+        set_up: nebula,
+    },
+    Contender {
+        name: "trusted subnet",
+        is_there: |_| true,
+        set_up: |hosts, programs| weft(hosts, &programs.weft, "--trusted-subnets 192.168.99.0/24"),
+    },
+    Contender {
+        name: "kernel VXLAN",
+        is_there: |_| true,
+        set_up: |hosts, _| vxlan(hosts),
+    },
+];
+
+/// Where the contenders' programs are.
+pub(super) struct Programs {
+    weft: PathBuf,
+    released: PathBuf,
+    peers: PathBuf,
+}
+
+impl Programs {
+    /// Builds weft and fetches the others. Those of Debian 13 are taken everywhere, since older ones lack offloads.
+    pub(super) fn get() -> Result<Self, String> {
+        cargo("build", "build --release --locked").run()?;
+        let root = debian::cache("overlays-trixie")?;
+        if let Err(why) = debian::unpack("trixie", &["wireguard-go", "nebula"], &root) {
+            println!("wireguard-go and nebula are left out: {why}");
+        }
+        let released = std::env::var("WEFT_RELEASED").unwrap_or_default();
+        if released.is_empty() {
+            println!("The last release is left out: WEFT_RELEASED does not name its program");
+        }
+        Ok(Self {
+            weft: built("release/weft")?,
+            released: released.rsplit(':').next().unwrap_or_default().into(),
+            peers: root.join("usr/bin"),
+        })
+    }
+
+    fn has_peers(&self) -> bool {
+        self.peers.join("nebula").exists()
+    }
+}
+
+fn weft(hosts: &mut Hosts, program: &Path, flags: &str) -> Result<(), String> {
+    let weft = |n| format!("{} --socket $PWD/{n}.sock", program.display());
+    for (n, _) in SIDES {
+        let own =
+            format!("--nickname host{n} --state-dir $PWD/state{n} --no-plugin --no-proxy {flags}");
+        let launch = format!(
+            "{} launch --foreground --password a-benchmark-password {own} 192.168.99.1",
+            weft(n)
+        );
+        hosts.spawn(&format!("host{n}"), &launch)?;
+    }
+    let ready = if flags.is_empty() {
+        "established"
+    } else {
+        "established.*fastdp"
+    };
+    for (n, _) in SIDES {
+        let (host, container) = (format!("host{n}"), namespace(&format!("c{n}")));
+        hosts.wait(
+            &host,
+            &format!(
+                "{} status connections | grep -v 'no fastdp' | grep -q '{ready}'",
+                weft(n)
+            ),
+        )?;
+        hosts.run(
+            &host,
+            &format!("{} attach 10.32.0.{n}/24 netns:{container}", weft(n)),
+        )?;
+    }
+    Ok(())
+}
+
+fn vxlan(hosts: &Hosts) -> Result<(), String> {
+    for (n, other) in SIDES {
+        let script = format!(
+            "ip link add br0 up type bridge
+            ip link add vx0 master br0 up type vxlan id 42 remote 192.168.99.{other} dstport 4789 dev u0
+            ip link add port mtu 1450 master br0 up type veth peer name eth0 netns {}",
+            namespace(&format!("c{n}"))
+        );
+        hosts.run(&format!("host{n}"), &script)?;
+        address(hosts, n, "eth0", 1450)?;
+    }
+    Ok(())
+}
+
+/// The two key pairs of RFC 7748 §6.1, the private key first.
+const WIREGUARD_KEYS: [[&str; 2]; 2] = [
+    [
+        "77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a",
+        "8520f0098930a754748b7ddcb43ef75a0dbf3a0d26381af4eba4a98eaa9b4e6a",
+    ],
+    [
+        "5dab087e624a8a4b79e17f8b83800ee66f3bb1292618b6fd1c2f8b27ff88e0eb",
+        "de9edb7d7b7dc1b4d35b61c2ece435373f8343c85b78674dadfc7e146f882b4f",
+    ],
+];
+
+fn wireguard(hosts: &mut Hosts, programs: &Programs) -> Result<(), String> {
+    for (n, other) in SIDES {
+        let (host, link) = (format!("host{n}"), format!("wg{}-{n}", std::process::id()));
+        let socket = PathBuf::from(format!("/var/run/wireguard/{link}.sock"));
+        // One that was killed in an earlier round has left its socket.
+        let _ = std::fs::remove_file(&socket);
+        hosts.spawn(
+            &host,
+            &format!("{}/wireguard-go -f {link}", programs.peers.display()),
+        )?;
+        hosts.wait(&host, &format!("test -S {}", socket.display()))?;
+        let ([private, _], [_, public]) = (
+            WIREGUARD_KEYS[usize::from(n - 1)],
+            WIREGUARD_KEYS[usize::from(other - 1)],
+        );
+        let settings = format!(
+            "set=1\nprivate_key={private}\nlisten_port=51820\npublic_key={public}\nendpoint=192.168.99.{other}:51820\nallowed_ip=10.32.0.0/24\n\n"
+        );
+        let set = UnixStream::connect(&socket).and_then(|mut api| {
+            api.write_all(settings.as_bytes())?;
+            api.read(&mut [0; 64])
+        });
+        set.map_err(failed_at(&socket))?;
+        // It opens its port when the link first comes up, in the namespace of the process.
+        hosts.run(&host, &format!("ip link set {link} up"))?;
+        give_to_container(hosts, n, &link)?;
+    }
+    Ok(())
+}
+
+fn nebula(hosts: &mut Hosts, programs: &Programs) -> Result<(), String> {
+    let programs = programs.peers.display();
+    hosts.run("host1", &format!("{programs}/nebula-cert ca -name bench"))?;
+    for (n, other) in SIDES {
+        let host = format!("host{n}");
+        hosts.run(
+            &host,
+            &format!("{programs}/nebula-cert sign -name {n} -ip 10.32.0.{n}/24"),
+        )?;
+        let any = "[{port: any, proto: any, host: any}]";
+        let settings = format!(
+            "pki: {{ca: ca.crt, cert: {n}.crt, key: {n}.key}}
+static_host_map: {{10.32.0.{other}: ['192.168.99.{other}:4242']}}
+listen: {{port: 4242}}
+tun: {{dev: neb0, mtu: 1420}}
+firewall: {{outbound: {any}, inbound: {any}}}
+"
+        );
+        write_file(&hosts.folder.join(format!("{n}.yml")), settings)?;
+        hosts.spawn(&host, &format!("{programs}/nebula -config {n}.yml"))?;
+        hosts.wait(&host, "ip route show dev neb0 | grep -q 10.32")?;
+        give_to_container(hosts, n, "neb0")?;
+    }
+    Ok(())
+}
+
+/// Moves a tunnel's device into the container. That spares it the bridge and the veth that the others pass.
+fn give_to_container(hosts: &Hosts, n: u8, link: &str) -> Result<(), String> {
+    let container = namespace(&format!("c{n}"));
+    hosts.run(
+        &format!("host{n}"),
+        &format!("ip link set {link} netns {container}"),
+    )?;
+    address(hosts, n, link, 1420)
+}
+
+fn address(hosts: &Hosts, n: u8, link: &str, mtu: u16) -> Result<(), String> {
+    let script = format!("ip addr add 10.32.0.{n}/24 dev {link}; ip link set {link} mtu {mtu} up");
+    hosts.run(&format!("c{n}"), &script).map(drop)
+}

@@ -1,0 +1,109 @@
+//! Two hosts on one veth, with a container each: four network namespaces.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use crate::debian::finish;
+use crate::failed_at;
+
+/// The hosts' numbers, each with that of the other. Host N has the address 192.168.99.N, and its container 10.32.0.N.
+pub(super) const SIDES: [(u8, u8); 2] = [(1, 2), (2, 1)];
+const PLACES: [&str; 4] = ["host1", "host2", "c1", "c2"];
+
+/// Bridges do not filter, whatever modules this machine has loaded. A connection that times out keeps its hash, or in VXLAN
+/// it would become a new flow and escape a limit for each flow.
+const SETTINGS: &str = "ip link set lo up; cd /proc/sys/net
+    for file in bridge/bridge-nf-call-iptables core/txrehash; do [ ! -e $file ] || echo 0 >$file; done";
+
+/// The namespaces, and what runs in them. All of it goes with this value.
+pub(super) struct Hosts {
+    /// For the files of a contender, and the working directory of all commands.
+    pub(super) folder: PathBuf,
+    daemons: Vec<Child>,
+}
+
+/// The full name of a place's namespace.
+pub(super) fn namespace(place: &str) -> String {
+    format!("bench{}-{place}", std::process::id())
+}
+
+impl Hosts {
+    pub(super) fn new() -> Result<Self, String> {
+        let folder = std::env::temp_dir().join(namespace("files"));
+        fs::create_dir_all(&folder).map_err(failed_at(&folder))?;
+        let hosts = Self {
+            folder,
+            daemons: Vec::new(),
+        };
+        for place in PLACES {
+            finish(Command::new("ip").args(["netns", "add", &namespace(place)]))?;
+            hosts.run(place, SETTINGS)?;
+        }
+        hosts.run(
+            "host1",
+            &format!(
+                "ip link add u0 type veth peer name u0 netns {}",
+                namespace("host2")
+            ),
+        )?;
+        for (n, _) in SIDES {
+            hosts.run(
+                &format!("host{n}"),
+                &format!("ip addr add 192.168.99.{n}/24 dev u0; ip link set u0 up"),
+            )?;
+        }
+        Ok(hosts)
+    }
+
+    /// Runs a shell script in a place, and returns what it printed.
+    pub(super) fn run(&self, place: &str, script: &str) -> Result<String, String> {
+        finish(&mut self.command(place, script))
+    }
+
+    /// The same on both hosts.
+    pub(super) fn run_on_both(&self, script: &str) -> Result<(), String> {
+        SIDES
+            .iter()
+            .try_for_each(|(n, _)| self.run(&format!("host{n}"), script).map(drop))
+    }
+
+    /// Starts a program that runs until the hosts go.
+    pub(super) fn spawn(&mut self, place: &str, program: &str) -> Result<(), String> {
+        let mut command = self.command(place, &format!("exec {program}"));
+        let daemon = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        self.daemons
+            .push(daemon.map_err(|error| format!("{program}: {error}"))?);
+        Ok(())
+    }
+
+    /// Waits up to half a minute for a script to succeed.
+    pub(super) fn wait(&self, place: &str, script: &str) -> Result<(), String> {
+        let tries = format!("for _ in $(seq 300); do {script} && exit; sleep 0.1; done; exit 1");
+        self.run(place, &tries).map(drop)
+    }
+
+    /// Whether a ping between the containers is answered within about so many seconds.
+    pub(super) fn are_joined(&self, secs: u32) -> bool {
+        (0..secs).any(|_| self.run("c1", "ping -c1 -W1 10.32.0.2").is_ok())
+    }
+
+    fn command(&self, place: &str, script: &str) -> Command {
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &namespace(place), "sh", "-ec", script]);
+        command.current_dir(&self.folder).stdin(Stdio::null());
+        command
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        for daemon in &mut self.daemons {
+            let _ = daemon.kill().and_then(|()| daemon.wait());
+        }
+        for place in PLACES {
+            let _ = finish(Command::new("ip").args(["netns", "delete", &namespace(place)]));
+        }
+        let _ = fs::remove_dir_all(&self.folder);
+    }
+}
