@@ -8,8 +8,6 @@
 //!
 //! Each side waits for the other's turn to end, so the program that reads control connections never reads a record.
 
-use crate::control::PREAMBLE_LEN;
-
 const MAGIC: [u8; 8] = *b"weftdata";
 /// Bytes before a record's datagrams.
 pub const RECORD_HEADER_LEN: usize = 4;
@@ -25,7 +23,7 @@ impl Ticket {
     }
 
     /// The ticket in the first bytes of a connection; `None` if it is no data stream.
-    pub fn of_opening(bytes: &[u8; PREAMBLE_LEN]) -> Option<Self> {
+    pub fn of_opening(bytes: &[u8]) -> Option<Self> {
         let ticket = bytes.strip_prefix(&MAGIC)?.try_into().ok()?;
         Some(Self(u64::from_be_bytes(ticket)))
     }

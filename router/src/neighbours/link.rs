@@ -121,7 +121,7 @@ pub(crate) struct Up {
     pub(crate) messages: Allowance,
     /// The rate limit for routed messages from it; separate, so that traffic we forward cannot starve them.
     pub(crate) received_messages: Allowance,
-    /// Another connection contests this one: any sign of life settles it.
+    /// Another connection contests this one.
     pub(crate) challenged: bool,
 }
 

@@ -354,8 +354,7 @@ mod tests {
     fn without_answers_it_stops_being_alive_and_then_is_dead() {
         let (mut liveness, start) = start();
         assert!(!liveness.is_alive());
-        let request = liveness.probe(start);
-        liveness.handle(addr(1), reply(request), start);
+        answer_at_once(&mut liveness, start);
         let mut probed_at = vec![];
         while liveness.is_alive() {
             let now = liveness.poll_timeout();
@@ -374,8 +373,7 @@ mod tests {
     #[test]
     fn what_is_sent_in_vain_is_a_question_at_once() {
         let (mut liveness, start) = start();
-        let request = liveness.probe(start);
-        liveness.handle(addr(1), reply(request), start);
+        answer_at_once(&mut liveness, start);
         // A flow that is answered by nothing but our own heartbeats asks for one a second.
         let mut probed_at = 0;
         for at in (0..10_000).step_by(500) {
@@ -487,6 +485,15 @@ mod tests {
     fn start() -> (Liveness, Instant) {
         let now = crate::clock::start();
         (Liveness::new(now, addr(1), now), now)
+    }
+
+    /// Makes it alive, on a path that has been measured.
+    fn answer_at_once(liveness: &mut Liveness, now: Instant) {
+        for _ in 0..4 {
+            liveness.quality.sample(Duration::ZERO, false, now);
+        }
+        let request = liveness.probe(now);
+        liveness.handle(addr(1), reply(request), now);
     }
 
     fn reply(request: Heartbeat) -> Heartbeat {

@@ -100,11 +100,15 @@ impl Router {
         self.refuse(old, RefusalReason::Duplicate, text, now);
     }
 
-    /// The peer of a connection has proved alive, which settles any contest for it.
-    pub(super) fn sign_of_life(&mut self, held: ConnId, now: Instant) {
-        let up = self.conns.links.up_mut(held);
-        if !up.is_some_and(|up| std::mem::take(&mut up.challenged)) {
+    /// The peer of a connection has proved alive, which settles a contest for it. Against another connection of the same
+    /// run, a path that has worked must also prove that it still does both ways, by a reply.
+    pub(super) fn sign_of_life(&mut self, held: ConnId, is_reply: bool, now: Instant) {
+        let Some(up) = self.conns.links.up(held).filter(|up| up.challenged) else {
             return;
+        };
+        let settles_duplicate = is_reply || up.carrier().rtt().is_none();
+        if let Some(up) = self.conns.links.up_mut(held) {
+            up.challenged = !settles_duplicate;
         }
         for conn in self.waiting_for(held) {
             let Some((holder, link)) = self.conns.links.get(&held).zip(self.conns.links.get(&conn))
@@ -117,8 +121,10 @@ impl Router {
                 continue;
             }
             if ours.1 == theirs.1 {
-                let text = "the existing connection works";
-                self.refuse(conn, RefusalReason::Duplicate, text, now);
+                if settles_duplicate {
+                    let text = "the existing connection works";
+                    self.refuse(conn, RefusalReason::Duplicate, text, now);
+                }
             } else if ours < theirs {
                 self.end(conn, End::Refuse(clone_of(there)), now);
             } else {

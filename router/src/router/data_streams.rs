@@ -120,7 +120,7 @@ impl Router {
                 fallback.dead_at = Some(liveness.dead_at());
             }
         }
-        self.sign_of_life(conn, now);
+        self.sign_of_life(conn, heartbeat.reply, now);
         self.review_path(conn, now);
     }
 

@@ -466,7 +466,7 @@ impl Router {
         self.transmit(conn, now);
         let link = self.conns.links.get_mut(&conn);
         if link.is_some_and(|link| link.has_heard(now)) {
-            self.sign_of_life(conn, now);
+            self.sign_of_life(conn, false, now);
         }
     }
 

@@ -102,7 +102,7 @@ impl Router {
             self.on_path(conn, |path| path.begin(now));
         }
         self.proven(conn, now);
-        self.sign_of_life(conn, now);
+        self.sign_of_life(conn, heartbeat.reply, now);
         self.review_path(conn, now);
         self.update_datapath(conn, now);
     }

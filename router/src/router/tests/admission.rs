@@ -602,3 +602,19 @@ fn key(n: u8) -> [u8; 32] {
     let identity: Identity = config(n).identity;
     *identity.public()
 }
+
+#[test]
+fn a_connection_that_works_one_way_only_gives_way_to_a_new_one() {
+    for (dialler, other) in [(0, 1), (1, 0)] {
+        for deaf in [(0, 1), (1, 0)] {
+            let mut net = Net::of(2);
+            net.connect(dialler, &format!("n{other}"));
+            net.run_secs(10);
+            net.deaf.insert(deaf);
+            net.connect(dialler, &format!("10.0.0.{}", other + 1));
+            net.run_secs(3);
+            let connected = |n| net.count(n, |event| matches!(event, Event::Connected { .. }));
+            assert_eq!([0, 1].map(connected), [2; 2], "{dialler} {deaf:?}");
+        }
+    }
+}
