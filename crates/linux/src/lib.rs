@@ -8,7 +8,7 @@
 //! * [`reconcile`]: keeps the kernel as the peer desires, by means of the modules below.
 //! * [`bridge`], [`fdb`]: the switch all local containers are plugged into, and what it knows of
 //!   remote MACs.
-//! * [`tap`], [`taps`], [`udp`]: where frames come from and go to; synchronous, for plain threads.
+//! * [`tap`], [`udp`], [`wait`]: where frames come from and go to; synchronous, for plain threads.
 //! * [`vxlan`]: kernel-to-kernel forwarding; [`packet`]: packet sockets.
 //! * [`attach`]: a container's interface; [`survey`]: what is behind containers' ports; [`ports`]: those that
 //!   are stale or were moved.
