@@ -38,21 +38,8 @@ const HALF_CLOSED_TIMEOUT: u32 = 3600;
 /// The kernel refuses. One without connection tracking has no flows.
 pub(crate) fn sweep(mut is_stale: impl FnMut(&Flow) -> bool) -> Result<(), Errno> {
     let socket = Socket::open()?;
-    let ask = |kind, flags, flow: Option<Message<'_>>| {
-        let mut request = Messages::default();
-        request.message(kind, flags, flow.map_or(0, Message::family), |out| {
-            for (kind, value) in flow.into_iter().flat_map(|flow| flow.attributes().iter()) {
-                match kind {
-                    TUPLE_ORIG => out.encoded(kind, value.0),
-                    ZONE => out.bytes(kind, value.0),
-                    _ => continue,
-                };
-            }
-        });
-        socket.ask(&request)
-    };
     // All namespaces share one table, which a listing walks for milliseconds however few of its flows are this one's.
-    match ask(GET_STATS, ACK, None) {
+    match socket.ask(&request(GET_STATS, ACK, None)) {
         Ok(stats)
             if stats
                 .messages()
@@ -65,18 +52,34 @@ pub(crate) fn sweep(mut is_stale: impl FnMut(&Flow) -> bool) -> Result<(), Errno
     };
     let mut holds =
         |message: Message<'_>| read(message.attributes()).is_some_and(|flow| is_stale(&flow));
-    for listed in ask(GET, DUMP, None)?.messages() {
+    let mut outcome = Ok(());
+    // A host may track millions, so none is kept. The listing occupies a socket of its own meanwhile.
+    Socket::open()?.list(&request(GET, DUMP, None), |listed| {
+        let ask = |kind| socket.ask(&request(kind, ACK, Some(listed)));
         // A connection may have been answered since it was listed.
-        if holds(listed)
-            && ask(GET, ACK, Some(listed)).is_ok_and(|now| now.messages().any(&mut holds))
-        {
-            match ask(DELETE, ACK, Some(listed)) {
+        if holds(listed) && ask(GET).is_ok_and(|now| now.messages().any(&mut holds)) {
+            match ask(DELETE) {
                 Ok(_) | Err(Errno::ENOENT) => {}
-                Err(errno) => return Err(errno),
+                Err(errno) => outcome = Err(errno),
             }
         }
-    }
-    Ok(())
+    })?;
+    outcome
+}
+
+/// A request about one flow, or about all.
+fn request(kind: u16, flags: u16, flow: Option<Message<'_>>) -> Messages {
+    let mut request = Messages::default();
+    request.message(kind, flags, flow.map_or(0, Message::family), |out| {
+        for (kind, value) in flow.into_iter().flat_map(|flow| flow.attributes().iter()) {
+            match kind {
+                TUPLE_ORIG => out.encoded(kind, value.0),
+                ZONE => out.bytes(kind, value.0),
+                _ => continue,
+            };
+        }
+    });
+    request
 }
 
 /// Raises the timeout of half-closed connections, where that may be done.

@@ -91,6 +91,28 @@ impl Socket {
         Err(Errno::EBUSY)
     }
 
+    /// Asks for a listing that may be too long to hold, and passes on each message as it comes.
+    pub(super) fn list(
+        &self,
+        request: &Messages,
+        mut each: impl FnMut(Message<'_>),
+    ) -> Result<(), Errno> {
+        self.send(&[IoSlice::new(&request.bytes)])?;
+        let mut status = Errno::EPROTO as i32;
+        self.receive(|datagram| {
+            for message in Message::all(datagram) {
+                match message.status() {
+                    Some(last) => status = last,
+                    None => each(message),
+                }
+            }
+        })?;
+        match status {
+            0 => Ok(()),
+            errno => Err(Errno::from_raw(errno)),
+        }
+    }
+
     /// Makes room for a transaction of this many bytes, and returns how many fit. Only the host's root may exceed
     /// `net.core.wmem_max`.
     pub(super) fn reserve(&self, bytes: usize) -> usize {
