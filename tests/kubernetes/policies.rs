@@ -14,6 +14,10 @@ use super::pods::{IMAGE, ask, serve};
 
 /// Where a pod's IPv4 and IPv6 address are in its list.
 const FAMILIES: [usize; 2] = [0, 1];
+/// One process answers all datagrams: `socat` forks for each, and can fall silent when several come at once.
+const UDP_ECHO: &str = r#"perl -MIO::Socket::IP -e '
+    $s = IO::Socket::IP->new(Proto => "udp", LocalHost => "::", LocalPort => 7001, V6Only => 0) or die $@;
+    while ($from = recv($s, $text, 99, 0)) { send($s, $text, 0, $from) }'"#;
 
 /// Policies mean for pods what they mean for plain containers.
 pub(crate) fn all_hold(cluster: &Cluster) -> String {
@@ -96,8 +100,7 @@ fn pod(place: &Place) -> Value {
         namespace,
         role,
     } = place;
-    let udp = "socat UDP6-RECVFROM:7001,fork PIPE";
-    let serve = format!("{udp} & {} & {}", serve(7001), serve(7002));
+    let serve = format!("{UDP_ECHO} & {} & {}", serve(7001), serve(7002));
     json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": { "name": name, "namespace": namespace, "labels": { "role": role, "case": "1" } },

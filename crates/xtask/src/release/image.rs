@@ -29,7 +29,7 @@ pub(crate) fn router(program: &Program) -> Result<PathBuf, String> {
 /// Writes the image `weft:VERSION`, which runs as that of the `Dockerfile` does.
 pub(crate) fn write_router(program: &Program, file: &Path) -> Result<(), String> {
     let platform = program.platform;
-    let root = root(platform, "iptables")?;
+    let root = root(platform, &["iptables"])?;
     copy(&program.file, &root.join("usr/local/bin/weft"), 0o755)?;
     write(
         &root.join("usr/share/doc/weft/copyright"),
@@ -58,7 +58,7 @@ pub(crate) fn write_socat(file: &Path) -> Result<(), String> {
     let platform = Platform::host()?;
     let config = json!({ "Cmd": ["busybox", "sleep", "inf"], "Env": [PATH] });
     pack(
-        &root(platform, "socat")?,
+        &root(platform, &["socat", "perl-base"])?,
         platform,
         ("socat", "1"),
         config,
@@ -68,13 +68,14 @@ pub(crate) fn write_socat(file: &Path) -> Result<(), String> {
 
 const PATH: &str = "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// A new folder with a package, all that it needs, and a shell that has the usual commands built in.
-fn root(platform: Platform, package: &str) -> Result<PathBuf, String> {
-    let packages = debian::cache("images")?.join(format!("{package}-{}", platform.architecture));
+/// A new folder with some packages, all that they need, and a shell that has the usual commands built in.
+fn root(platform: Platform, wanted: &[&str]) -> Result<PathBuf, String> {
+    let name = format!("{}-{}", wanted.join("-"), platform.architecture);
+    let packages = debian::cache("images")?.join(name);
     debian::unpack_whole_for(
         platform.architecture,
         "bookworm",
-        &[package, "busybox-static"],
+        &[wanted, &["busybox-static"]].concat(),
         &packages,
     )?;
     let root = fresh("stage/image-root")?;
