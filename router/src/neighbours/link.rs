@@ -24,7 +24,7 @@ use crate::dialling::discovery::Candidate;
 use crate::key_rotation::Keys;
 use crate::neighbours::fallback::Fallback;
 use crate::neighbours::relayed::{Allowance, MESSAGES, RELAYED};
-use crate::probes::cost::Cost;
+use crate::probes::cost::{self, Cost};
 use crate::probes::lanes::LaneProbes;
 use crate::probes::liveness::Liveness;
 use crate::probes::path_mtu::{PathMtu, Reachability};
@@ -343,11 +343,8 @@ impl Up {
 
     /// Lets the cost follow the path that frames take, if there is one; returns whether it has changed.
     pub(crate) fn update_cost(&mut self, now: Instant) -> bool {
-        let (is_alive, quality) = (self.carrier().is_alive(), self.carrier().quality.clone());
-        is_alive
-            && self
-                .cost
-                .update(&quality, self.fallback.in_use.is_some(), now)
+        let measured = cost::measure(&self.carrier().quality, self.fallback.in_use.is_some());
+        self.carrier().is_alive() && self.cost.update(measured, now)
     }
 
     /// Whether the path's MTU is to be probed. A member may give a third party's address for its peer, which must not be

@@ -31,12 +31,8 @@ impl Cost {
         self.published
     }
 
-    /// Follows the quality of the path that frames take; returns whether the published cost has changed.
-    pub(crate) fn update(&mut self, quality: &Quality, is_over_tcp: bool, now: Instant) -> bool {
-        let delay = u16::try_from(quality.delay().as_millis()).unwrap_or(u16::MAX);
-        let measured = delay
-            .saturating_add(if quality.is_lossy() { LOSSY } else { 0 })
-            .saturating_add(if is_over_tcp { OVER_TCP } else { 0 });
+    /// Follows the cost that was [`measure`]d; returns whether the published one has changed.
+    pub(crate) fn update(&mut self, measured: u16, now: Instant) -> bool {
         if measured > self.published {
             self.hold_down = match self.fell_at.take() {
                 Some(at) if now < at + RELAPSE => (self.hold_down * 2).min(MAX_HOLD_DOWN),
@@ -52,6 +48,14 @@ impl Cost {
         self.published = measured;
         true
     }
+}
+
+/// What a path of this quality costs at present.
+pub(crate) fn measure(quality: &Quality, is_over_tcp: bool) -> u16 {
+    let delay = u16::try_from(quality.delay().as_millis()).unwrap_or(u16::MAX);
+    delay
+        .saturating_add(if quality.is_lossy() { LOSSY } else { 0 })
+        .saturating_add(if is_over_tcp { OVER_TCP } else { 0 })
 }
 
 /// Loss slows a TCP stream more than any detour on earth.
@@ -74,7 +78,7 @@ mod tests {
         let falls = (0..3600).filter(|second| {
             let is_used = cost.published() == 0;
             let now = start + Duration::from_secs(*second);
-            cost.update(&Quality::default(), is_used, now) && !is_used
+            cost.update(measure(&Quality::default(), is_used), now) && !is_used
         });
         assert_eq!(
             falls.collect::<Vec<_>>(),

@@ -187,13 +187,10 @@ impl Router {
                 .push_back(Event::SendHeartbeat { conn, heartbeat });
             self.punch(conn, heartbeat);
         }
-        let (mut probe, mut asked) = (None, Lanes::NONE);
-        if takes_probes {
-            self.on_path(conn, |path| probe = path.handle_timeout(reachability, now));
-        }
-        self.on_lanes(conn, |lanes| {
-            asked = lanes.handle_timeout(reachability, now)
+        let probe = self.on_path(conn, |path| {
+            takes_probes.then(|| path.handle_timeout(reachability, now))?
         });
+        let asked = self.on_lanes(conn, |lanes| lanes.handle_timeout(reachability, now));
         // As long as frames, since another path may be narrower.
         let of_lanes = asked.iter().map(|lane| Probe {
             reply: false,
@@ -207,28 +204,34 @@ impl Router {
     }
 
     /// Updates a path's MTU state, and emits an event if the limit changes.
-    fn on_path(&mut self, conn: ConnId, happen: impl FnOnce(&mut PathMtu)) {
+    fn on_path<T: Default>(&mut self, conn: ConnId, happen: impl FnOnce(&mut PathMtu) -> T) -> T {
         let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
-            return;
+            return T::default();
         };
         let before = up.path.limit();
-        happen(&mut up.path);
+        let result = happen(&mut up.path);
         let limit = up.path.limit();
         if limit != before {
             self.events.push_back(Event::Limit { conn, peer, limit });
         }
+        result
     }
 
     /// Updates the state of a connection's lanes, if it has any, and emits an event if they open or close.
-    fn on_lanes(&mut self, conn: ConnId, happen: impl FnOnce(&mut LaneProbes)) {
+    fn on_lanes<T: Default>(
+        &mut self,
+        conn: ConnId,
+        happen: impl FnOnce(&mut LaneProbes) -> T,
+    ) -> T {
         let Some(up) = self.conns.links.up_mut(conn).filter(|up| up.has_more_paths) else {
-            return;
+            return T::default();
         };
         let before = up.lanes.open();
-        happen(&mut up.lanes);
+        let result = happen(&mut up.lanes);
         let open = up.lanes.open();
         if open != before {
             self.events.push_back(Event::Lanes { conn, open });
         }
+        result
     }
 }
