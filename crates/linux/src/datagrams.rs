@@ -104,10 +104,7 @@ pub fn send_train(socket: &UdpSocket, train: &[u8], size: usize, way: UdpPath) -
 }
 
 /// Sends one datagram, or fails with `WouldBlock` instead of waiting for room.
-///
-/// # Errors
-/// What the kernel said.
-pub fn send_from(socket: &UdpSocket, datagram: &[u8], way: UdpPath) -> io::Result<()> {
+fn send_from(socket: &UdpSocket, datagram: &[u8], way: UdpPath) -> io::Result<()> {
     match send_message(socket, datagram, None, way) {
         // The kernel returns this error for a source address that is not local.
         Err(error) if way.from.is_some() && is_invalid(&error) => {

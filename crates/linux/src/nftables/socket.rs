@@ -39,8 +39,13 @@ pub(super) struct Answer(Vec<u8>);
 
 impl Answer {
     pub(super) fn messages(&self) -> impl Iterator<Item = Message<'_>> {
-        Message::all(&self.0).filter(|message| message.status().is_none())
+        contents(&self.0)
     }
+}
+
+/// The messages that are not a status.
+fn contents(bytes: &[u8]) -> impl Iterator<Item = Message<'_>> {
+    Message::all(bytes).filter(|message| message.status().is_none())
 }
 
 impl Socket {
@@ -71,19 +76,10 @@ impl Socket {
     /// Sends one request, which asks for a listing or an acknowledgement, and returns the whole answer.
     pub(super) fn ask(&self, request: &Messages) -> Result<Answer, Errno> {
         for _ in 0..LISTING_ATTEMPTS {
-            self.send(&[IoSlice::new(&request.bytes)])?;
-            let (mut answer, mut status) = (Answer::default(), Errno::EPROTO as i32);
-            let mut is_torn = false;
-            self.receive(|datagram| {
-                for message in Message::all(datagram) {
-                    is_torn |= message.flags & libc::NLM_F_DUMP_INTR as u16 != 0;
-                    status = message.status().unwrap_or(status);
-                }
-                answer.0.extend_from_slice(datagram);
-            })?;
-            if status != 0 {
-                return Err(Errno::from_raw(status));
-            }
+            let mut answer = Answer::default();
+            self.exchange(request, |datagram| answer.0.extend_from_slice(datagram))?;
+            let is_torn = Message::all(&answer.0)
+                .any(|message| message.flags & libc::NLM_F_DUMP_INTR as u16 != 0);
             if !is_torn {
                 return Ok(answer);
             }
@@ -97,15 +93,17 @@ impl Socket {
         request: &Messages,
         mut each: impl FnMut(Message<'_>),
     ) -> Result<(), Errno> {
+        self.exchange(request, |datagram| contents(datagram).for_each(&mut each))
+    }
+
+    /// Sends one request, and passes on each datagram of the answer. The last status in them is the outcome.
+    fn exchange(&self, request: &Messages, mut each: impl FnMut(&[u8])) -> Result<(), Errno> {
         self.send(&[IoSlice::new(&request.bytes)])?;
         let mut status = Errno::EPROTO as i32;
         self.receive(|datagram| {
-            for message in Message::all(datagram) {
-                match message.status() {
-                    Some(last) => status = last,
-                    None => each(message),
-                }
-            }
+            let statuses = Message::all(datagram).filter_map(|message| message.status());
+            status = statuses.last().unwrap_or(status);
+            each(datagram);
         })?;
         match status {
             0 => Ok(()),
