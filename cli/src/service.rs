@@ -1,7 +1,7 @@
 //! The router as a service of systemd.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{env, fs};
 
@@ -56,7 +56,7 @@ pub fn enable() -> anyhow::Result<()> {
     control("enable", UNIT)
 }
 
-/// Runs `systemctl`.
+/// Has systemd start, stop, enable or disable a unit.
 ///
 /// # Errors
 /// It has failed: with the router's last words, if there are any.
@@ -64,11 +64,7 @@ pub fn control(verb: &str, unit: &str) -> anyhow::Result<()> {
     let begun = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
-    let done = Command::new("systemctl")
-        .args([verb, unit])
-        .stdin(Stdio::null())
-        .output();
-    let done = done.context("cannot run systemctl")?;
+    let done = systemctl(&[verb, unit])?;
     if done.status.success() {
         return Ok(());
     }
@@ -86,4 +82,19 @@ pub fn control(verb: &str, unit: &str) -> anyhow::Result<()> {
             .or(line.strip_prefix("error: "))
     });
     Err(anyhow!(said.unwrap_or(complaint.trim()).to_owned()))
+}
+
+/// What `systemctl is-enabled` says of a unit; nothing on a host without systemd.
+pub(crate) fn enablement(unit: &str) -> String {
+    let printed = systemctl(&["is-enabled", unit]).map(|done| done.stdout);
+    String::from_utf8_lossy(&printed.unwrap_or_default())
+        .trim()
+        .to_owned()
+}
+
+/// Runs `systemctl`, whatever it exits with.
+pub(crate) fn systemctl(words: &[&str]) -> anyhow::Result<Output> {
+    let mut command = Command::new("systemctl");
+    let done = command.args(words).stdin(Stdio::null()).output();
+    done.context("cannot run systemctl")
 }

@@ -4,7 +4,6 @@
 //! `weft reset` removes, and the program last. A run that fails half way can be repeated.
 
 use std::path::Path;
-use std::process::Command;
 use std::{env, fs, io};
 
 use anyhow::{Context, bail, ensure};
@@ -20,6 +19,7 @@ use super::env::{DOCKER_SOCKET, docker_socket};
 use super::reset::{self, ResetArgs};
 use super::setup::{self, SetupCommand, record};
 use crate::caller::{Caller, Done};
+use crate::service;
 
 /// Where Docker keeps its networks.
 const DOCKER_NETWORKS: &str = "/var/lib/docker/network";
@@ -180,11 +180,8 @@ fn is_there(what: &SetupCommand, has_docker: bool) -> bool {
 
 /// Disables the service, and deletes its files and the program unless they are a package's. Says what is left to do.
 fn remove_program() -> anyhow::Result<String> {
-    let systemctl = |words: &[&str]| {
-        // It fails where there is no systemd, or no such unit.
-        let _ = Command::new("systemctl").args(words).output();
-    };
-    systemctl(&["disable", "--now", "weft.service"]);
+    // It fails where there is no systemd, or no such unit.
+    let _ = service::systemctl(&["disable", "--now", service::UNIT]);
     let program = env::current_exe().context("cannot tell where this program is")?;
     if program == Path::new(PACKAGED) {
         return Ok(
@@ -203,7 +200,7 @@ fn remove_program() -> anyhow::Result<String> {
     }
     // It stays if it has other files.
     let _ = fs::remove_dir("/etc/weft");
-    systemctl(&["daemon-reload"]);
+    let _ = service::systemctl(&["daemon-reload"]);
     Ok("weft is off this host".to_owned())
 }
 
