@@ -25,6 +25,7 @@ use weft_router::{Config, Event, Identity, Router};
 use weft_wire::control::{
     Control, Hello, Introduction, Preamble, Refusal, RefusalReason, Routed, Suite,
 };
+use weft_wire::data_stream::{RECORD_HEADER_LEN, RecordHeader, Ticket};
 use weft_wire::message::{
     FloodHeader, FragmentHeader, Heartbeat, LOSS_MESSAGE, Message, Probe, UnicastHeader,
 };
@@ -101,7 +102,7 @@ pub const ALL: &[Target] = &[
 const US: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
 const THEM: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 2]);
 
-/// A datagram: its header is read back as it was, and nothing opens without the key.
+/// A datagram, or a record of them in a data stream: its header is read back as it was, and nothing opens without the key.
 pub fn packet(data: &[u8]) {
     if let Ok(header) = Header::parse(data) {
         assert_eq!(header.emit(), data[..header.emit().len()]);
@@ -114,6 +115,10 @@ pub fn packet(data: &[u8]) {
     }
     if let Some(first) = pieces::complete(data, data.len().div_ceil(2)) {
         let _ = pieces::join(&mut data.to_vec(), first.piece.size.into());
+    }
+    if let Some(header) = RecordHeader::of_complete(data) {
+        assert!(data.starts_with(&header.emit()));
+        assert!(data.len() >= RECORD_HEADER_LEN + usize::from(header.len));
     }
     let mut session = RecvSession::new(Suite::Aes256Gcm, &[7; 32]);
     assert!(
@@ -144,6 +149,7 @@ fn packet_corpus() -> Vec<Vec<u8>> {
         [&header.emit()[..], &[0; TAG_LEN + 40]].concat(),
         [&piece.emit()[..], &[0; 40]].concat(),
         [&parity.emit()[..], &[0; 40]].concat(),
+        [&RecordHeader { size: 30, len: 40 }.emit()[..], &[0; 40]].concat(),
     ]
 }
 
@@ -292,7 +298,7 @@ fn control_corpus() -> Vec<Vec<u8>> {
         Control::Routed(routed),
         Control::Relayed(relayed),
         Control::Ready(true),
-        Control::StreamTicket(weft_wire::data_stream::Ticket(7)),
+        Control::StreamTicket(Ticket(7)),
         Control::Introduction(Introduction {
             certificate: vec![1, 2, 3],
             settings: vec![("mtu".to_owned(), "1376".to_owned())],
@@ -349,7 +355,8 @@ fn router_corpus() -> Vec<Vec<u8>> {
         cluster: [0; 8],
     };
     // A preamble, then a handshake chunk of 32 bytes.
-    vec![[preamble.emit(), vec![0, 33, 0], vec![9; 32]].concat()]
+    let handshake = [preamble.emit(), vec![0, 33, 0], vec![9; 32]].concat();
+    vec![handshake, Ticket(7).opening()]
 }
 
 /// A gossip message from a neighbour, and one published entry: gossip goes on, and answers in bounds.
