@@ -16,6 +16,8 @@ use super::services;
 
 /// After this long an answer counts as lost.
 const PATIENCE: Duration = Duration::from_secs(2);
+/// A task that is no later than this catches up, so that it keeps its pace on a busy machine.
+const MAX_LAG: Duration = Duration::from_millis(20);
 
 pub(super) fn perform(task: &[&str]) {
     let tally = match task {
@@ -52,7 +54,7 @@ fn repeat(interval: Duration, mut attempt: impl FnMut(u64) -> Result<(), String>
         tally.failures.extend(attempt(tally.tried).err());
         tally.longest = tally.longest.max(begun.elapsed());
         tally.tried += 1;
-        due = (due + interval).max(begun);
+        due = due.max(begun - MAX_LAG) + interval;
         thread::sleep(due.saturating_duration_since(Instant::now()));
     }
     tally
