@@ -21,7 +21,7 @@ pub(crate) fn install(cluster: &Cluster) -> String {
     format!(": after {:.1} s", begin.elapsed().as_secs_f64())
 }
 
-fn roll_out(cluster: &Cluster) {
+pub(crate) fn roll_out(cluster: &Cluster) {
     cluster.kubectl(&format!(
         "rollout status -n kube-system daemonset/weft --timeout={}s",
         LONG.as_secs()

@@ -34,6 +34,7 @@ mod outside;
 mod podman;
 mod pods;
 mod policies;
+mod rollouts;
 mod services;
 mod silence;
 mod steps;

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::cluster::Cluster;
 use super::command::{SOON, ensure, eventually};
-use super::{crowd, lifecycle, outside, policies, services};
+use super::{crowd, lifecycle, outside, policies, rollouts, services};
 
 /// One thing that must work.
 pub(crate) struct Step {
@@ -28,6 +28,10 @@ pub(crate) const ALL: &[Step] = &[
     step("NetworkUnavailable is cleared", condition),
     step("containers of podman and Docker", outside::join),
     step("`helm upgrade`", lifecycle::upgrade),
+    step(
+        "`kubectl rollout restart` under load",
+        rollouts::harm_nothing,
+    ),
     step("the Secret changes", lifecycle::rotate),
     step("the router restarts", lifecycle::restart),
     step("its pod is deleted by force", lifecycle::delete_by_force),

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use crate::docker::{docker_release, needs_docker};
 use crate::release::{Platform, Program, image};
 use crate::step::cargo;
-use crate::{built, chart, conda, debian, engines, failed_at, install_packages};
+use crate::{built, chart, conda, debian, engines, failed_at, install_packages, suite};
 
 /// Takes the steps of a cluster that has the release's image.
 pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
@@ -52,6 +52,7 @@ pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
         .args(["--", name])
         .env("PROXY", proxy)
         .env("WEFT_TEST_KUBERNETES", folder)
+        .env("WEFT_TEST_HELPER", suite::netns_program()?)
         .env("WEFT_TEST_PODMAN", engines::podman()?)
         .run()
 }

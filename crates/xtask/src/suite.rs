@@ -59,6 +59,13 @@ pub(crate) fn run() -> Result<(), String> {
     }
 }
 
+/// Builds the tests in namespaces, and says where their program is.
+pub(crate) fn netns_program() -> Result<String, String> {
+    let built = cargo("build", BUILD).args(["--test", "netns"]).output()?;
+    let program = programs(&built).next().ok_or("cargo did not build netns")?;
+    Ok(program.path.to_owned())
+}
+
 /// Runs the longest program, builds and runs the others, and returns which have failed.
 fn run_all(longest: &Program<'_>, prometheus: Option<&Path>) -> Result<Vec<String>, String> {
     let run = |program: &Program<'_>| wait_for(program, prometheus).err();
