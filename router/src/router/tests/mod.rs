@@ -7,6 +7,7 @@ mod life;
 mod net;
 mod relayed_control;
 mod revocation;
+mod signatures;
 mod strangers;
 
 use super::*;

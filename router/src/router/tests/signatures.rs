@@ -1,0 +1,91 @@
+//! Whose message it is, in a network with certificates.
+
+use std::sync::Arc;
+
+use weft_trust::{Admin, Authority, Member, Role, SigningKey, Subject, verify};
+use weft_wire::control::Routed;
+
+use super::net::{Net, config};
+
+const SOURCE: usize = 0;
+const DESTINATION: usize = 1;
+/// A member on the way between the two.
+const RELAY: usize = 2;
+
+/// Three members that are not connected, and know each other's certificates.
+fn members() -> Net {
+    let (mut net, network_key) = (Net::of(3), SigningKey::derive(&[9; 32]));
+    let authority = Authority {
+        network_keys: [network_key.public()].into(),
+        ..Authority::default()
+    };
+    let admin = Admin::network_key(network_key);
+    for n in 0..3 {
+        let (config, key) = (config(n), SigningKey::derive(&[n; 32]));
+        let subject = Subject {
+            name: config.name,
+            static_key: *config.identity.public(),
+            signing_key: key.public(),
+        };
+        let certificate = admin.certify(subject, Role::Member);
+        for node in &mut net.nodes {
+            node.router
+                .handle_certificate(config.name, Some(certificate.clone()));
+        }
+        let member = Member {
+            key,
+            certificate,
+            authority: authority.clone(),
+            is_enforced: true,
+            verify,
+        };
+        net.nodes[usize::from(n)]
+            .router
+            .set_member(Arc::new(member), net.now);
+    }
+    net
+}
+
+fn signed(net: &Net, by: usize, to: usize) -> Vec<u8> {
+    net.nodes[by]
+        .router
+        .sign(net.nodes[to].name, b"mine".to_vec())
+}
+
+/// What the destination makes of a message that the relay passes on in the source's name.
+fn relayed(net: &Net, body: Vec<u8>) -> Option<Vec<u8>> {
+    let routed = Routed {
+        source: net.nodes[SOURCE].name,
+        destination: net.nodes[DESTINATION].name,
+        hops: 1,
+        body,
+    };
+    net.nodes[DESTINATION].router.authenticate(routed, false)
+}
+
+#[test]
+fn a_relay_cannot_forge_redirect_or_change_a_message() {
+    let net = members();
+    let genuine = signed(&net, SOURCE, DESTINATION);
+    assert_eq!(relayed(&net, genuine.clone()), Some(b"mine".to_vec()));
+
+    assert_eq!(relayed(&net, b"mine".to_vec()), None);
+    assert_eq!(relayed(&net, signed(&net, RELAY, DESTINATION)), None);
+    assert_eq!(relayed(&net, signed(&net, SOURCE, RELAY)), None);
+    for at in 0..genuine.len() {
+        let mut changed = genuine.clone();
+        changed[at] ^= 1;
+        assert_eq!(relayed(&net, changed), None, "byte {at} is changed");
+        assert_eq!(relayed(&net, genuine[..at].to_vec()), None, "cut at {at}");
+    }
+}
+
+#[test]
+fn a_message_of_a_peer_without_a_certificate_is_dropped() {
+    let mut net = members();
+    let source = net.nodes[SOURCE].name;
+    net.nodes[DESTINATION]
+        .router
+        .handle_certificate(source, None);
+    assert_eq!(relayed(&net, signed(&net, SOURCE, DESTINATION)), None);
+}
