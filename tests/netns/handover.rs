@@ -146,7 +146,12 @@ fn each_router_is_replaced_twenty_times_and_nothing_fails() {
     for (what, pings) in pings {
         let lines = pings.end();
         let numbers: Vec<u64> = lines[0].split(' ').map(|n| n.parse().unwrap()).collect();
-        println!("{what}: {} tried, {} lost", numbers[0], numbers[1]);
+        println!(
+            "{what}: {} tried, {} lost, the longest took {} ms",
+            numbers[0],
+            numbers[1],
+            numbers[2] / 1000
+        );
         assert!(numbers[1] * 200 < numbers[0], "{what}: {lines:?}");
     }
     println!("{} containers attached", attached.len());
