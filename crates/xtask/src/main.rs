@@ -52,6 +52,9 @@ cargo xtask machines [--short] [--steps N,…] [--hold] [--images] [SUITE,…]
                     restarted, cut off and firewalled (root); --short takes two machines and fewer steps,
                     --steps takes some of them only, --hold lets you look in after a failure, --images only makes
                     the machines' disks
+cargo xtask machines --upgrades N
+                    the package is upgraded N times on Debian 13, under pings, a stream, queries, connections and
+                    attaches, of which none may fail (root, a minute or two for each)
 cargo xtask sim [--seeds N] [--from S] [--seed S] [--break RULE]
                     the simulated cluster under faults: 1000 seeds, N, from 0 or S on, or one alone; with a rule
                     switched off it must fail

@@ -19,6 +19,7 @@ const TASKS: &[&str] = &[
     "docker --docker 28",
     "release --try",
     "machines",
+    "machines --upgrades 20",
     "kubernetes --proxy iptables",
     "kubernetes --proxy nftables",
 ];

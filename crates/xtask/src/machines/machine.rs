@@ -68,6 +68,16 @@ fn remove_leftovers() {
     }
 }
 
+/// What a machine's time follows.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Clock {
+    /// The host's time, as that of other machines does.
+    Host,
+    /// Its work, at one instruction a nanosecond. To itself it is a machine with one processor of 1 GHz, however slow
+    /// the emulation and however busy the host, and so bears a load that an emulated processor could not.
+    Instructions,
+}
+
 /// A machine with a disk of its own, running or not. It ends with this value.
 #[derive(Debug)]
 pub(super) struct Machine<'a> {
@@ -107,7 +117,7 @@ impl<'a> Machine<'a> {
     }
 
     /// Switches it on, with its disk as it was left. It is cut off when the thread that called this ends.
-    pub(super) fn switch_on(&mut self) -> Result<(), String> {
+    pub(super) fn switch_on(&mut self, clock: Clock) -> Result<(), String> {
         let (name, number) = (&self.name, self.number);
         self.address = address(number);
         // A port that an earlier process left is not there any more when it has ended.
@@ -120,8 +130,13 @@ impl<'a> Machine<'a> {
         }
         let (disk, console) = (self.file("disk"), self.file("console"));
         let mac = mac(number);
+        let (processor, kernel) = match clock {
+            Clock::Host => ("-accel tcg,thread=multi -cpu max -smp 2", ""),
+            // Vector instructions are slow to emulate, and a program at new addresses is translated anew.
+            Clock::Instructions => ("-accel tcg -icount shift=0 -cpu Westmere", "norandmaps"),
+        };
         let mut machine = self.lan.inside(&format!(
-            "setpriv --pdeathsig KILL qemu-system-x86_64 -accel tcg,thread=multi -cpu max -smp 2 -m 1024 -display none \
+            "setpriv --pdeathsig KILL qemu-system-x86_64 {processor} -m 1024 -display none \
              -uuid 00000000-0000-4000-8000-0000000000{number:02} \
              -serial file:{} -drive file={},format=raw,if=virtio,cache=unsafe -netdev tap,id=n,ifname={name},script=no,downscript=no \
              -device virtio-net-pci,netdev=n,mac={mac} -device virtio-rng-pci -kernel {} -initrd {}",
@@ -132,7 +147,7 @@ impl<'a> Machine<'a> {
         ));
         machine.args([
             "-append",
-            &format!("root=/dev/vda rw console=ttyS0 quiet mitigations=off net.ifnames=0 systemd.hostname={name}"),
+            &format!("root=/dev/vda rw console=ttyS0 quiet mitigations=off net.ifnames=0 systemd.hostname={name} {kernel}"),
         ]);
         machine
             .stdin(Stdio::null())
@@ -213,6 +228,18 @@ impl<'a> Machine<'a> {
             stderr.push_str("\nit did not end in time");
         }
         Err(failed(format!("{script}\n{printed}\n{stderr}")))
+    }
+
+    /// Runs a long command there, and shows what it prints as it comes.
+    pub(super) fn run(&self, line: &str) -> Result<(), String> {
+        let mut command = self.lan.inside("timeout 3h ssh");
+        self.connect(&mut command);
+        command.arg(format!("root@{}", self.address)).arg(line);
+        match command.stdin(Stdio::null()).status() {
+            Ok(status) if status.success() => Ok(()),
+            Ok(status) => Err(format!("{}: `{line}` failed ({status})", self.name)),
+            Err(error) => Err(format!("{}: {error}", words(&command))),
+        }
     }
 
     /// The command that opens a shell there.

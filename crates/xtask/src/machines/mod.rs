@@ -10,6 +10,7 @@ mod machine;
 mod manual;
 mod packaging;
 mod stream;
+mod upgrades;
 
 use std::io;
 use std::ops::Range;
@@ -18,7 +19,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use self::machine::{Lan, Machine};
+use self::machine::{Clock, Lan, Machine};
 use self::manual::Manual;
 use self::stream::rate;
 use crate::debian::finish;
@@ -34,6 +35,9 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     install_packages(NEEDS)?;
     if options.images {
         return image::make(&options.suites);
+    }
+    if let Some(count) = options.upgrades {
+        return upgrades::run(count);
     }
     let (program, least) = if options.short {
         // With any test comes the program, as all tests have it: nothing is compiled twice.
@@ -64,6 +68,8 @@ struct Options<'a> {
     hold: bool,
     /// Only the images are made.
     images: bool,
+    /// In place of the steps, the package is upgraded so many times under load.
+    upgrades: Option<usize>,
     steps: Vec<&'static Step>,
     suites: Vec<&'a str>,
 }
@@ -71,13 +77,17 @@ struct Options<'a> {
 impl<'a> Options<'a> {
     fn parse(args: &[&'a str]) -> Result<Self, String> {
         let (mut short, mut hold, mut images) = (false, false, false);
-        let (mut chosen, mut suites) = (None, None);
+        let (mut chosen, mut suites, mut upgrades) = (None, None, None);
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             match *arg {
                 "--short" => short = true,
                 "--hold" => hold = true,
                 "--images" => images = true,
+                "--upgrades" => {
+                    let count = args.next().and_then(|count| count.parse().ok());
+                    upgrades = Some(count.ok_or("--upgrades takes a number")?);
+                }
                 "--steps" => chosen = Some(args.next().unwrap_or(&"")),
                 names if !names.starts_with('-') && suites.is_none() => suites = Some(names),
                 _ => return Err(format!("what is {arg}? See cargo xtask")),
@@ -113,6 +123,7 @@ impl<'a> Options<'a> {
             short,
             hold,
             images,
+            upgrades,
             steps,
             suites,
         })
@@ -266,7 +277,7 @@ impl<'a> Site<'a> {
     /// Switches machines on and waits until they are up.
     fn start(&mut self, which: Range<usize>) -> Result<(), String> {
         for machine in &mut self.machines[which.clone()] {
-            machine.switch_on()?;
+            machine.switch_on(Clock::Host)?;
         }
         self.machines[which]
             .iter()
