@@ -56,7 +56,7 @@ pub fn enable() -> anyhow::Result<()> {
     control("enable", UNIT)
 }
 
-/// Has systemd start, stop, enable or disable a unit.
+/// Has systemd carry out a verb, such as `reload` or `enable`, on a unit.
 ///
 /// # Errors
 /// It has failed: with the router's last words, if there are any.
