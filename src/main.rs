@@ -105,6 +105,10 @@ fn main() -> ExitCode {
     let Weft { global, command } = asked.parsed;
     let done = match command {
         Command::Lab(args) => return weft_cli::commands::lab::run(args),
+        Command::Client(ClientCommand::Version(mut args)) => {
+            args.commit = weft_commit::commit!();
+            return weft_cli::run(ClientCommand::Version(args), &global);
+        }
         Command::Client(command) => return weft_cli::run(command, &global),
         Command::Debug(Debug::Client(command)) => {
             return weft_cli::run(ClientCommand::Debug(command), &global);

@@ -1,6 +1,8 @@
 //! Hosts are upgraded one after the other, as `docs/install.md` says, and taken back again, under traffic.
 
 use std::env;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use super::load::{HOSTS, Load};
@@ -10,6 +12,28 @@ use super::support::{Helper, Lab, SOON, WEFT, ensure, eventually, possible};
 pub(crate) fn released() -> Vec<String> {
     let programs = env::var("WEFT_RELEASED").unwrap_or_else(|_| WEFT.to_owned());
     programs.split(':').map(str::to_owned).collect()
+}
+
+#[test]
+fn the_version_names_the_commit_of_a_clone() {
+    if !possible() {
+        return;
+    }
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let head = Command::new("git")
+        .current_dir(root)
+        .args(["rev-parse", "--short=8", "HEAD"])
+        .output();
+    let mut expected = concat!("weft ", env!("CARGO_PKG_VERSION")).to_owned();
+    match head {
+        Ok(head) if head.status.success() && root.join(".git").exists() => {
+            let commit = String::from_utf8(head.stdout).unwrap();
+            expected += &format!(" (commit {})", commit.trim());
+        }
+        Ok(_) | Err(_) => {}
+    }
+    let lab = Lab::bare("version", 1, 0);
+    assert_eq!(lab.ok("host1", &["weft", "version"]).trim_end(), expected);
 }
 
 /// Release 0.1.0 does not wait for a TAP with several queues that is still in use. It does wait for the lock.

@@ -153,7 +153,7 @@ impl ClientCommand {
             Self::Debug(what) => what.dispatch(caller).await,
             Self::Uninstall(args) => uninstall::run(caller, &args).await,
             Self::Migrate(args) => migrate::run(caller, args).await,
-            Self::Version(_) => version::run(caller).await,
+            Self::Version(args) => version::run(caller, &args).await,
             Self::Earlier(what) => earlier::run(caller, what).await,
         }
     }

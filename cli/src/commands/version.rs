@@ -11,12 +11,17 @@ use crate::weave_name;
 #[command(after_help = "\
 Example:
   weft version")]
-pub struct VersionArgs;
+pub struct VersionArgs {
+    /// The commit that the program is built from, if that is known. The program's `main` fills it in.
+    #[arg(skip)]
+    pub commit: Option<&'static str>,
+}
 
-pub(super) async fn run(caller: &mut Caller) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: &VersionArgs) -> Done {
     #[derive(Serialize)]
     struct Version {
         weft: &'static str,
+        commit: Option<&'static str>,
         router: Option<String>,
     }
     let router = caller
@@ -25,14 +30,28 @@ pub(super) async fn run(caller: &mut Caller) -> Done {
         .await
         .ok()
         .map(|report| report.version);
-    let (weft, weave) = (env!("CARGO_PKG_VERSION"), weave_name::VERSION);
+    let weft = env!("CARGO_PKG_VERSION");
+    let weave = weave_name::VERSION;
+    let commit = args.commit;
+    // Scripts take the version from the second column.
+    let own = match commit {
+        Some(commit) => format!("weft {weft} (commit {commit})"),
+        None => format!("weft {weft}"),
+    };
     let text = match &router {
         _ if weave_name::is_called() => {
-            caller.output.note(&format!("this is weft {weft}"));
+            caller.output.note(&format!("this is {own}"));
             format!("weave script {weave}\nweave {weave}\n")
         }
-        Some(router) if router != weft => format!("weft {weft}\nrouter {router}\n"),
-        Some(_) | None => format!("weft {weft}\n"),
+        Some(router) if router != weft => format!("{own}\nrouter {router}\n"),
+        Some(_) | None => format!("{own}\n"),
     };
-    caller.show(&Version { weft, router }, |_| text)
+    caller.show(
+        &Version {
+            weft,
+            commit,
+            router,
+        },
+        |_| text,
+    )
 }
