@@ -17,11 +17,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use weft_api::values::decoded;
 use weft_api::{CallError, Client};
 use weft_cli::commands::launch::{Password, greeting};
 use weft_cli::commands::stop::wait_until_stopped;
 use weft_cli::{GlobalArgs, LaunchArgs, Output, service};
 use weft_linux::executor::block_on;
+use weft_linux::files;
 use weft_peer::state::TrustState;
 use weft_peer::{Joined, Joining};
 use weft_router::Identity;
@@ -67,7 +69,11 @@ pub struct JoinArgs {
 /// The invitation is refused or nobody answers, and nothing has changed; or the router does not start.
 pub fn run(global: &GlobalArgs, args: &JoinArgs, launch: &LaunchArgs) -> anyhow::Result<()> {
     let token: Token = match args.token.as_str() {
-        "-" => io::read_to_string(io::stdin())?.parse()?,
+        "-" => {
+            let bytes = files::read_from(io::stdin(), files::MAX_SETTINGS)
+                .context("cannot read the invitation from standard input")?;
+            decoded(&bytes).parse()?
+        }
         text => text.parse()?,
     };
     // All that can be known to fail comes first, since the invitation may serve only once.

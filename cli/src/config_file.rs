@@ -16,10 +16,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use clap::Arg;
 use serde_json::Value;
+use weft_linux::files;
 
 /// The variable with the file's path; an empty value disables the file.
 const VARIABLE: &str = "WEFT_CONFIG";
 pub(crate) const USUAL: &str = "/etc/weft/weft.toml";
+/// Settings need a depth of one; the rest lets a mistake get the error that names its key.
+const MAX_DEPTH: usize = 16;
 
 /// The file's settings, by key.
 #[derive(Debug, Default)]
@@ -41,8 +44,12 @@ impl ConfigFile {
 
     pub(crate) fn open(path: &Path) -> anyhow::Result<Self> {
         let file = path.display();
-        let text = fs::read(path).with_context(|| format!("cannot read {file}"))?;
+        let text = files::read(path, files::MAX_SETTINGS)
+            .with_context(|| format!("cannot read {file}"))?;
         let text = weft_api::values::decoded(&text);
+        if let Some(line) = too_deep(&text) {
+            bail!("{file}:{line}: this is nested too deeply: a setting is one value, or a list");
+        }
         let found: BTreeMap<String, Value> =
             basic_toml::from_str(&text).with_context(|| file.to_string())?;
         let mut settings = BTreeMap::new();
@@ -83,6 +90,47 @@ impl ConfigFile {
     }
 }
 
+/// The first line with more nested lists, tables or parts of a key than [`MAX_DEPTH`]. The parser recurses for each.
+fn too_deep(text: &str) -> Option<usize> {
+    let mut depth = 0_usize;
+    let mut rest = text;
+    let mut dots = 0;
+    while let Some(c) = rest.chars().next() {
+        let mut length = c.len_utf8();
+        match c {
+            '"' | '\'' => length = string_length(rest),
+            '#' => length = rest.find('\n').unwrap_or(rest.len()),
+            '[' | '{' => depth += 1,
+            ']' | '}' => depth = depth.saturating_sub(1),
+            '.' => dots += 1,
+            '\n' | ',' => dots = 0,
+            _ => {}
+        }
+        rest = &rest[length..];
+        if depth + dots > MAX_DEPTH {
+            return Some(text[..text.len() - rest.len()].lines().count());
+        }
+    }
+    None
+}
+
+/// The length of the TOML string that a text begins with, including its quotation marks.
+fn string_length(text: &str) -> usize {
+    let marks = ["\"\"\"", "'''", "\"", "'"];
+    let mark = marks.into_iter().find(|mark| text.starts_with(mark));
+    let mark = mark.unwrap_or_default();
+    let mut chars = text.char_indices().skip(mark.len());
+    while let Some((at, c)) = chars.next() {
+        if text[at..].starts_with(mark) {
+            return at + mark.len();
+        }
+        if c == '\\' && mark.starts_with('"') {
+            chars.next();
+        }
+    }
+    text.len()
+}
+
 fn is_missing(path: &Path) -> bool {
     fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
@@ -106,5 +154,20 @@ fn texts(value: &Value) -> Option<Vec<String>> {
             .map(|one| texts(one).filter(|texts| texts.len() == 1)?.pop())
             .collect(),
         Value::Null | Value::Object(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deep_nesting_is_found_outside_strings_and_comments() {
+        for deep in ["[", "{a=", "a.", r#"["]\"]","#] {
+            assert_eq!(too_deep(&format!("\nx = {}", deep.repeat(99))), Some(2));
+        }
+        let many = "[.".repeat(99);
+        let flat = format!("a = '{many}' # {many}\nb = [\"{many}\", '''it's {many}''']");
+        assert_eq!(too_deep(&flat), None);
     }
 }

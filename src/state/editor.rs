@@ -1,11 +1,12 @@
 //! Runs the user's editor and asks for confirmation.
 
 use std::fs::{self, Permissions};
-use std::io::{self, Write};
+use std::io::{self, BufRead, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use anyhow::{Context, bail};
+use weft_linux::files;
 
 /// The variables that name the editor; the first that is set wins.
 const VARIABLES: [&str; 2] = ["VISUAL", "EDITOR"];
@@ -39,7 +40,8 @@ pub(super) fn edit(text: &str) -> anyhow::Result<String> {
         }
         _ => bail!("the editor ended with an error, so the state stays as it was"),
     }
-    let bytes = fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
+    let bytes = files::read(&file, files::MAX_RECORDS)
+        .with_context(|| format!("cannot read {}", file.display()))?;
     Ok(weft_api::values::decoded(&bytes))
 }
 
@@ -49,7 +51,10 @@ pub(super) fn agrees(question: &str, usual: bool) -> bool {
     let mut answer = String::new();
     // Whoever does not see the question will not answer it.
     let _ = write!(io::stderr(), "{question} {choice} ");
-    let read = io::stdin().read_line(&mut answer);
+    let read = io::stdin()
+        .lock()
+        .take(files::MAX_SETTINGS)
+        .read_line(&mut answer);
     match answer.trim().to_lowercase().as_str() {
         "" => usual && read.is_ok_and(|length| length > 0),
         answer => ["y", "yes"].contains(&answer),

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use weft_linux::files::remove_if_present;
+use weft_linux::files::{self, remove_if_present};
 
 /// Reads what [`save`] wrote; nothing if there is no such file.
 pub(crate) fn load<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {
-    match fs::read(dir.join(name)) {
+    match files::read(dir.join(name), files::MAX_RECORDS) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         text => Ok(Some(serde_json::from_slice(&text?)?)),
     }

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use thiserror::Error;
 use weft_api::values::decoded;
 use weft_linux::busy_resources::retry_while_busy;
-use weft_linux::files::try_lock;
+use weft_linux::files::{self, try_lock};
 
 use super::private_file::{self, within};
 use super::{FORMAT, RuntimeCopy, State};
@@ -234,7 +234,7 @@ impl Store {
     fn copy(&self, begin: &str, unix_seconds: impl Display) -> Result<PathBuf, StateError> {
         let name = format!("{begin}{unix_seconds}.json");
         let kept = self.path.join(&name);
-        fs::read(within(&self.dir, FILE))
+        files::read(within(&self.dir, FILE), files::MAX_RECORDS)
             .and_then(|bytes| self.replace(&name, &bytes))
             .map_err(failed("copy the state to", &kept))?;
         Ok(kept)
@@ -289,7 +289,7 @@ pub(super) fn look(path: &Path) -> Result<Option<String>, StateError> {
 
 fn text(dir: &File, path: &Path) -> Result<Option<String>, StateError> {
     let file = path.join(FILE);
-    let bytes = match fs::read(within(dir, FILE)) {
+    let bytes = match files::read(within(dir, FILE), files::MAX_RECORDS) {
         Ok(bytes) => bytes,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(failed("read", &file)(source)),

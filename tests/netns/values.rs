@@ -129,3 +129,40 @@ fn a_peer_is_reached_by_its_link_local_address() {
         ensure(!connections(&report, "host1").is_empty(), found)
     });
 }
+
+#[test]
+fn endless_and_deeply_nested_inputs_are_refused_in_little_memory() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("endless", 1, 0, &[]);
+    let too_long = "is longer than";
+    for (command, why) in [
+        ("weft launch --password-file /dev/zero", too_long),
+        ("WEFT_CONFIG=/dev/zero weft launch", too_long),
+        ("weft password add --password-file /dev/zero", too_long),
+        ("weft admin unlock - </dev/zero", too_long),
+        ("weft join - </dev/zero", too_long),
+        ("weft policy apply /dev/zero", too_long),
+        (
+            "(echo [; yes 1, | head -c 15000000) | weft policy apply -",
+            "too many values",
+        ),
+        (
+            "yes - | head -n 100000 | tr '\\n' ' ' | weft policy apply -",
+            "<stdin>:1: this is nested",
+        ),
+        (
+            "(printf a=; yes [ | head -n 100000) | WEFT_CONFIG=/dev/stdin weft launch",
+            "nested too deeply",
+        ),
+    ] {
+        let script = format!("ulimit -d 200000; {command}");
+        let outcome = lab.exec("host1", &["sh", "-c", &script]);
+        assert!(
+            matches!(outcome.code, Some(1 | 2)),
+            "{command}: {outcome:?}"
+        );
+        assert!(outcome.said.contains(why), "{command}: {outcome:?}");
+    }
+}

@@ -67,7 +67,7 @@ pub(crate) fn replace(
 
 /// The content of a JSON file; none if it cannot be read or parsed.
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    serde_json::from_slice(&fs::read(path).ok()?).ok()
+    serde_json::from_slice(&files::read(path, files::MAX_RECORDS).ok()?).ok()
 }
 
 /// Takes the object under a key out of a JSON object. Anything else there, such as Go's `null`, counts as an empty one.

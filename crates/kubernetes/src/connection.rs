@@ -1,6 +1,5 @@
 //! Connections to the API server: TLS, checked against the cluster's own authority.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +27,7 @@ use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use weft_linux::files;
 use weft_linux::host_lookup::look_up;
 
 use crate::account::Account;
@@ -136,8 +136,9 @@ impl Client {
     /// The token that authenticates us to the server.
     fn token(&self) -> Result<HeaderValue, ApiError> {
         let file = self.0.files.join("token");
-        let token = fs::read_to_string(&file).map_err(|error| ApiError::file(&file, error))?;
-        let header = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
+        let token = files::read(&file, files::MAX_SETTINGS)
+            .map_err(|error| ApiError::file(&file, error))?;
+        let header = HeaderValue::from_bytes(&[b"Bearer ", token.trim_ascii()].concat());
         let mut header = header.map_err(|_| ApiError::file(&file, "it holds no token"))?;
         header.set_sensitive(true);
         Ok(header)
@@ -237,7 +238,7 @@ pub(crate) fn cause(error: &dyn std::error::Error) -> String {
 /// A TLS configuration that trusts only certificates signed by this CA.
 fn trusting(file: &Path) -> Result<Arc<ClientConfig>, Box<dyn std::error::Error + Send + Sync>> {
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&fs::read(file)?) {
+    for certificate in CertificateDer::pem_slice_iter(&files::read(file, files::MAX_SETTINGS)?) {
         roots.add(certificate?)?;
     }
     if roots.is_empty() {

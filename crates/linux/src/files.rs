@@ -1,11 +1,34 @@
-//! Deleting, replacing and locking files.
+//! Reading, deleting, replacing and locking files.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
 
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+
+/// The size limit of a file with settings, a password, a key or certificates, in bytes.
+pub const MAX_SETTINGS: u64 = 1 << 20;
+/// The size limit of a file that grows with containers or objects, such as the state, in bytes.
+pub const MAX_RECORDS: u64 = 128 << 20;
+
+/// Reads a whole file of at most `limit` bytes. It may be a pipe or a device that never ends.
+pub fn read(path: impl AsRef<Path>, limit: u64) -> io::Result<Vec<u8>> {
+    read_from(File::open(path)?, limit)
+}
+
+/// Reads an input to its end, or fails with [`io::ErrorKind::FileTooLarge`] after `limit` bytes, a number of MiB.
+pub fn read_from(input: impl Read, limit: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if input.take(limit + 1).read_to_end(&mut bytes)? as u64 > limit {
+        let why = format!(
+            "it is longer than {} MiB: check that it is the right file",
+            limit >> 20
+        );
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    Ok(bytes)
+}
 
 /// Deletes a file, if it is there.
 pub fn remove_if_present(path: &Path) -> io::Result<()> {
@@ -44,5 +67,18 @@ fn try_flock(file: &File, operation: FlockOperation) -> io::Result<bool> {
         Ok(()) => Ok(true),
         Err(Errno::WOULDBLOCK) => Ok(false),
         Err(errno) => Err(errno.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_input_is_read_up_to_the_limit_and_refused_beyond_it() {
+        let longest = read_from(io::repeat(0).take(MAX_SETTINGS), MAX_SETTINGS);
+        assert_eq!(longest.unwrap().len() as u64, MAX_SETTINGS);
+        let error = read("/dev/zero", MAX_SETTINGS).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
     }
 }

@@ -1,10 +1,11 @@
 //! The network's password, as people type it or keep it in a file.
 
+use std::fmt;
 use std::path::Path;
-use std::{fmt, fs};
 
 use anyhow::{Context, ensure};
 use weft_api::values::{decoded, secret};
+use weft_linux::files;
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 /// The password in the first line of a file.
@@ -13,7 +14,7 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 /// The file cannot be read, or holds no password.
 pub(crate) fn read_password(path: &Path) -> anyhow::Result<Password> {
     let file = path.display();
-    let bytes = fs::read(path)
+    let bytes = files::read(path, files::MAX_SETTINGS)
         .map(Zeroizing::new)
         .with_context(|| format!("cannot read the password file {file}"))?;
     let text = Zeroizing::new(decoded(&bytes));

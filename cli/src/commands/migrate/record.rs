@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use weft_api::Cidr;
+use weft_linux::files;
 
 use super::boot::Boot;
 use crate::flag_parsers::DEFAULT_STATE_DIR;
@@ -41,7 +42,7 @@ impl Record {
 
     /// None if this host was not moved.
     pub(super) fn read() -> anyhow::Result<Option<Self>> {
-        let text = match fs::read(path()) {
+        let text = match files::read(path(), files::MAX_RECORDS) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.with_context(not_saved)?,
         };

@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use clap::{Args, Command};
 use serde_json::{Value, json};
 use weft_engines::docker_client::Service;
-use weft_linux::files::remove_if_present;
+use weft_linux::files::{self, remove_if_present};
 
 use super::BRIDGE;
 use super::weave_net::{Report, USUAL_ADDRESS, flags};
@@ -206,7 +206,7 @@ impl Settings {
     /// It cannot be written; a file that somebody else wrote stays as it is.
     pub(super) fn write(&self) -> anyhow::Result<()> {
         let path = Path::new(config_file::USUAL);
-        if fs::read_to_string(path).is_ok_and(|text| !text.starts_with(HEADER)) {
+        if path.exists() && !is_generated(path) {
             bail!(
                 "there is a {} already: move it away, and put into the new one afterwards what it should say",
                 path.display()
@@ -273,13 +273,18 @@ fn on_host(file: &Path, service: &Service) -> Option<String> {
 /// Removes the files that were written.
 pub(super) fn remove() -> anyhow::Result<()> {
     let path = Path::new(config_file::USUAL);
-    if !fs::read_to_string(path).is_ok_and(|text| text.starts_with(HEADER)) {
+    if !is_generated(path) {
         return Ok(());
     }
     for path in [path.to_owned(), path.with_file_name(PASSWORD)] {
         remove_if_present(&path).with_context(|| not_written(&path))?;
     }
     Ok(())
+}
+
+/// Whether a migration has written this configuration file.
+fn is_generated(path: &Path) -> bool {
+    files::read(path, files::MAX_SETTINGS).is_ok_and(|text| text.starts_with(HEADER.as_bytes()))
 }
 
 fn put(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {

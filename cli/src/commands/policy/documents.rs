@@ -10,6 +10,8 @@ use serde_json::{Deserializer, Map, Number, Value};
 use weft_api::values::decoded;
 use weft_desired::policy::Step;
 
+use super::budget::{Budget, MAX_VALUES};
+
 /// A document of a file, or an item of a Kubernetes list.
 #[derive(Debug)]
 pub(crate) struct Document {
@@ -107,7 +109,11 @@ pub(crate) fn parse(file: &str, text: &str) -> anyhow::Result<Vec<Document>> {
     }
     let mut all = Vec::new();
     let mut source = Source { file, offset: 0 };
+    let mut budget = Budget::of(text).map_err(|excess| anyhow!("{file}: {excess}"))?;
     for piece in pieces(text) {
+        budget
+            .spend(piece)
+            .map_err(|(line, excess)| anyhow!("{file}:{}: {excess}", source.offset + line))?;
         let documents = MarkedYaml::load_from_str(piece).map_err(|error| {
             let line = source.offset + error.marker().line();
             anyhow!("{file}:{line}: not valid YAML: {}", error.info())
@@ -130,7 +136,7 @@ fn pieces(text: &str) -> Vec<&str> {
     while let Some(document) = documents.next() {
         let end = documents.byte_offset();
         match text.get(begin..end) {
-            Some(piece) if document.is_ok() => pieces.push(piece),
+            Some(piece) if document.is_ok() && pieces.len() < MAX_VALUES => pieces.push(piece),
             Some(_) | None => return vec![text],
         }
         begin = end;

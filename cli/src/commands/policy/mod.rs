@@ -1,5 +1,6 @@
 //! `weft policy`: who may talk to whom.
 
+mod budget;
 pub(crate) mod documents;
 mod manifests;
 

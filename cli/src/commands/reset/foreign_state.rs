@@ -1,16 +1,18 @@
 //! Another program's `state.json`, in a directory that was named by mistake.
 
-use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use serde_json::Value;
 use weft_api::values::decoded;
+use weft_linux::files;
 
 /// Whether this file exists and is not a weft state file. A damaged file counts as weft's if it contains the word that
 /// every state file starts with, and so does an empty file.
 pub(super) fn is_foreign(path: &Path) -> bool {
-    let Ok(bytes) = fs::read(path) else {
-        return false;
+    let bytes = match files::read(path, files::MAX_RECORDS) {
+        Ok(bytes) => bytes,
+        Err(error) => return error.kind() == ErrorKind::FileTooLarge,
     };
     if bytes.iter().all(|byte| matches!(byte, 0 | b' ' | b'\n')) {
         return false;
@@ -24,6 +26,8 @@ pub(super) fn is_foreign(path: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use clap::Parser;
-use weft_linux::files::remove_if_present;
+use weft_linux::files::{self, remove_if_present};
 
 use super::SetupCommand;
 use crate::flag_parsers::DEFAULT_STATE_DIR;
@@ -97,7 +97,8 @@ pub(in crate::commands) fn recorded() -> impl Iterator<Item = SetupCommand> {
 }
 
 fn read() -> BTreeSet<Words> {
-    serde_json::from_slice(&fs::read(file()).unwrap_or_default()).unwrap_or_default()
+    serde_json::from_slice(&files::read(file(), files::MAX_SETTINGS).unwrap_or_default())
+        .unwrap_or_default()
 }
 
 fn file() -> PathBuf {

@@ -80,8 +80,9 @@ pub fn leave_node(conf: &Path) -> io::Result<()> {
 
 /// Whether there is a network configuration at this path that setup would not have written.
 fn is_users(network: &Path) -> bool {
-    let Ok(text) = fs::read(network) else {
-        return false;
+    let text = match files::read(network, files::MAX_SETTINGS) {
+        Ok(text) => text,
+        Err(error) => return error.kind() == io::ErrorKind::FileTooLarge,
     };
     let found = serde_json::from_slice::<Value>(&text).unwrap_or_default();
     let is_it = |kind| {

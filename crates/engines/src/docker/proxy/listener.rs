@@ -27,6 +27,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
+use weft_linux::files::{MAX_SETTINGS, read};
 
 /// Where dockerd leaves its process number.
 const DOCKERD_PID: &str = "/var/run/docker.pid";
@@ -208,12 +209,13 @@ fn server(files: &TlsFiles) -> anyhow::Result<ServerConfig> {
         move |why| anyhow!("{}: {why}", file.display())
     }
     let certificates = |file: &Path| {
-        let read =
-            CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        let pem = read(file, MAX_SETTINGS).map_err(wrong(file))?;
+        let read = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
         read.map_err(wrong(file))
     };
     let chain = certificates(&files.certificate)?;
-    let key = PrivateKeyDer::from_pem_file(&files.key).map_err(wrong(&files.key))?;
+    let key = read(&files.key, MAX_SETTINGS).map_err(wrong(&files.key))?;
+    let key = PrivateKeyDer::from_pem_slice(&key).map_err(wrong(&files.key))?;
     #[expect(deprecated, reason = "as above")]
     let provider = Arc::new(default_provider());
     let config = ServerConfig::builder_with_provider(provider.clone())

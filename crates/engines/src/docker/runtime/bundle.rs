@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use serde_json::{Map, Value, json};
 use weft_api::values::{listed, unquoted};
+use weft_linux::files;
 use weft_wire::NetworkKey;
 
 use crate::{AddressSpec, ParseAddressError, cannot, take_object};
@@ -28,7 +29,7 @@ impl Bundle {
     /// It cannot be read, or is not JSON.
     pub fn open(dir: &Path) -> anyhow::Result<Self> {
         let path = dir.join("config.json");
-        let text = fs::read(&path).map_err(cannot("read", &path))?;
+        let text = files::read(&path, files::MAX_RECORDS).map_err(cannot("read", &path))?;
         let config = serde_json::from_slice(&text);
         let config =
             config.map_err(|error| anyhow!("{} is not a JSON object: {error}", path.display()))?;

@@ -4,12 +4,13 @@
 //! in place, because the container has that very file mounted.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Seek, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use nix::fcntl::OFlag;
 use weft_api::values::decoded;
+use weft_linux::files;
 
 use super::bundle::Bundle;
 
@@ -34,6 +35,9 @@ pub(super) fn change(
     rewrite(path, change)
 }
 
+/// The size limit of such a file, in bytes. A `hosts` file that blocks advertisers has several MiB.
+const MAX_FILE: u64 = 16 << 20;
+
 /// Gives a file that a container has mounted another text, if `change` has one.
 pub(crate) fn rewrite(path: &Path, change: impl FnOnce(&str) -> Option<String>) -> io::Result<()> {
     let mut options = File::options();
@@ -43,8 +47,8 @@ pub(crate) fn rewrite(path: &Path, change: impl FnOnce(&str) -> Option<String>) 
     if !found.is_file() || found.nlink() != 1 {
         return Err(io::Error::other("it is not a file of its own"));
     }
-    let mut text = Vec::new();
-    open.read_to_end(&mut text)?;
+    // The container can write to it.
+    let text = files::read_from(&mut open, MAX_FILE)?;
     if let Some(fresh) = change(&decoded(&text)) {
         // Never empty: the container may run.
         open.rewind()?;

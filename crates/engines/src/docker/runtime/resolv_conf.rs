@@ -3,15 +3,15 @@
 //! Only the text is read and made here. Docker's embedded resolver (127.0.0.11) stays: a container on one of
 //! Docker's own networks would lose the names of its neighbours there.
 
-use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
 use weft_api::values::decoded;
+use weft_linux::files;
 
 /// The text of such a file, whatever it was saved as; that of one which is not there is empty.
 pub(crate) fn read(path: &Path) -> String {
-    decoded(&fs::read(path).unwrap_or_default())
+    decoded(&files::read(path, files::MAX_SETTINGS).unwrap_or_default())
 }
 
 /// The text with our resolver as the only one and our domain searched first; none if it is to stay as
@@ -74,6 +74,8 @@ pub(crate) const EMBEDDED: &str = "127.0.0.11";
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     const OURS: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);

@@ -37,7 +37,7 @@ impl File {
                 anyhow!("{} is not a JSON object ({error}): fix it first, dockerd does not start with it either", path.display())
             })?),
         };
-        let before = fs::read(&path).unwrap_or_default();
+        let before = files::read(&path, files::MAX_SETTINGS).unwrap_or_default();
         Ok(Self { path, json, before })
     }
 
@@ -90,7 +90,7 @@ impl File {
 /// The text of a file in whatever encoding its first bytes name, as dockerd reads it since version 23; none if there
 /// is no file. It is written in UTF-8, which all versions read.
 fn read(path: &Path) -> io::Result<Option<String>> {
-    let bytes = match fs::read(path) {
+    let bytes = match files::read(path, files::MAX_SETTINGS) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read?,
     };
