@@ -20,7 +20,7 @@ use weft_api::client::Client;
 use weft_cli::commands::launch::{LogFormat, Password};
 use weft_cli::service::LAST_WORDS;
 use weft_cli::weave_name::is_heir;
-use weft_cli::{GlobalArgs, LaunchArgs, exit};
+use weft_cli::{GlobalArgs, LaunchArgs, Output, exit};
 use weft_linux::executor::block_on;
 use weft_router::Target;
 use weft_wire::PeerName;
@@ -328,12 +328,8 @@ fn exposure(args: &LaunchArgs) -> Option<String> {
     })
 }
 
-#[expect(
-    clippy::print_stderr,
-    reason = "the caller of `weft launch` reads this"
-)]
 fn tell(what: &str) {
-    eprintln!("weft: {what}");
+    Output::new(false).note(what);
 }
 
 /// Below this many bits a password is said to be weak (mechanics of the Argon2id settings in use:

@@ -17,7 +17,7 @@ use weft::{join, launch, plugin, proxy, restart, start};
 use weft_cli::commands::lab::LabArgs;
 use weft_cli::commands::launch::greeting;
 use weft_cli::{
-    ClientCommand, DebugCommand, GlobalArgs, LaunchArgs, Output, ProxyArgs, exit, values,
+    ClientCommand, DebugCommand, GlobalArgs, LaunchArgs, Output, ProxyArgs, exit, summary, values,
     variables, weave, weave_name, with_causes,
 };
 use weft_engines::cni::{self, netavark};
@@ -157,7 +157,7 @@ fn read_again() -> Result<LaunchArgs, String> {
 }
 
 fn read_launch(words: &[OsString]) -> Result<LaunchArgs, String> {
-    let asked = values::parse::<Weft>(words).map_err(|error| error.to_string())?;
+    let asked = values::parse::<Weft>(words).map_err(|error| summary(&error))?;
     let Command::Launch(mut args) = asked.parsed.command else {
         return Err("this process was not started by `weft launch`".to_owned());
     };

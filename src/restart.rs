@@ -12,12 +12,12 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use weft_api::Client;
 use weft_cli::commands::launch::greeting;
 use weft_cli::weave_name::REVIVED;
-use weft_cli::{GlobalArgs, relaunch, service};
+use weft_cli::{GlobalArgs, relaunch, service, summary};
 use weft_linux::descriptors::trusted_peer;
 use weft_linux::executor::block_on;
 
@@ -77,7 +77,8 @@ pub fn run(
             "the router runs in a container: start a container of the new image beside it, with the same options, and then remove the old one"
         );
     }
-    let words = relaunch::words(definition, &router.list("cmdline")?, &args.arguments)?;
+    let words = relaunch::words(definition, &router.list("cmdline")?, &args.arguments)
+        .map_err(|error| anyhow!(summary(&error)))?;
     let environment = router.list("environ")?;
     let settings = environment.iter().filter_map(|entry| {
         let (name, value) = entry

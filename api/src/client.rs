@@ -26,6 +26,7 @@ use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 use weft_wire::NetworkKey;
@@ -47,6 +48,8 @@ pub struct Client {
     socket: PathBuf,
     /// For a [patient](Self::patient) client: when a call last failed for lack of a router.
     missed: Option<Arc<Mutex<Option<Instant>>>>,
+    /// Whether the texts in answers are [escaped](Self::escaping).
+    is_escaping: bool,
 }
 
 /// The result of a call.
@@ -67,6 +70,7 @@ impl Client {
         Self {
             socket: values::socket(socket.into()),
             missed: None,
+            is_escaping: false,
         }
     }
 
@@ -76,6 +80,16 @@ impl Client {
     pub fn patient(&self) -> Self {
         Self {
             missed: Some(Arc::default()),
+            ..self.clone()
+        }
+    }
+
+    /// A client whose answers are to be printed as text, or no longer. Every text in them is made [one
+    /// line](values::one_line), since much of it comes from users, engines and other hosts.
+    #[must_use]
+    pub fn escaping(&self, is_escaping: bool) -> Self {
+        Self {
+            is_escaping,
             ..self.clone()
         }
     }
@@ -319,7 +333,7 @@ impl Client {
     ) -> Called<T> {
         let body = emit(path, body)?;
         let answer = self.call(method, path, body, Waits::Router).await?;
-        parse(path, &answer)
+        self.parse(path, &answer)
     }
 
     async fn ask_peers<T: DeserializeOwned>(
@@ -330,7 +344,18 @@ impl Client {
     ) -> Called<T> {
         let body = emit(path, Some(body))?;
         let answer = self.call(method, path, body, Waits::Peers).await?;
-        parse(path, &answer)
+        self.parse(path, &answer)
+    }
+
+    fn parse<T: DeserializeOwned>(&self, path: &str, bytes: &[u8]) -> Called<T> {
+        // JSON writes the control characters of ASCII with a backslash. Most answers have none, and some are large.
+        let is_plain = bytes.iter().all(|byte| *byte != b'\\' && *byte < 0x7f);
+        let parsed = if self.is_escaping && !is_plain {
+            serde_json::from_slice(bytes).and_then(|value| serde_json::from_value(escaped(value)))
+        } else {
+            serde_json::from_slice(bytes)
+        };
+        parsed.map_err(|source| unreadable(path, source))
     }
 
     async fn call(&self, method: Method, path: &str, body: Bytes, waits: Waits) -> Called<Bytes> {
@@ -504,8 +529,17 @@ fn emit(path: &str, body: Option<&impl Serialize>) -> Called<Bytes> {
         .map_err(|source| unreadable(path, source))
 }
 
-fn parse<T: DeserializeOwned>(path: &str, bytes: &[u8]) -> Called<T> {
-    serde_json::from_slice(bytes).map_err(|source| unreadable(path, source))
+/// A value whose texts and keys are each one line.
+fn escaped(value: Value) -> Value {
+    match value {
+        Value::String(text) => values::one_line(&text).into(),
+        Value::Array(items) => items.into_iter().map(escaped).collect(),
+        Value::Object(fields) => fields
+            .into_iter()
+            .map(|(key, value)| (values::one_line(&key), escaped(value)))
+            .collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => value,
+    }
 }
 
 fn unreadable(path: &str, source: serde_json::Error) -> CallError {

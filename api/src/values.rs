@@ -121,6 +121,26 @@ pub fn secret(text: &str) -> &str {
     lines.find(|line| !line.is_empty()).unwrap_or_default()
 }
 
+/// Escapes, as JSON does, whatever could begin a new line or drive a terminal. Text from a user, a file or another host
+/// is printed through this, so that it cannot pass for weft's own words.
+pub fn one_line(text: &str) -> String {
+    let mut line = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '\n' => line.push_str("\\n"),
+            '\t' => line.push_str("\\t"),
+            c if is_unprintable(c) => line.push_str(&format!("\\u{:04x}", u32::from(c))),
+            c => line.push(c),
+        }
+    }
+    line
+}
+
+/// Whether this is a control character, a line or paragraph separator, or a change of the writing direction.
+fn is_unprintable(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 fn is_around(c: char) -> bool {
     c.is_whitespace() || c.is_control() || c == BYTE_ORDER_MARK || c == ZERO_WIDTH_SPACE
 }
@@ -235,5 +255,12 @@ mod tests {
             let _ = secret(&decoded(&bytes));
             let _ = decoded_variable(&bytes);
         }
+    }
+
+    #[test]
+    fn one_line_escapes_line_ends_and_controls_once() {
+        let escaped = r"ä\n\t\u000d\u001b\u0085\u2028\u202e";
+        assert_eq!(one_line("ä\n\t\r\x1b\u{85}\u{2028}\u{202e}"), escaped);
+        assert_eq!(one_line(escaped), escaped);
     }
 }

@@ -35,4 +35,4 @@ pub mod weave_name;
 pub use commands::launch::LaunchArgs;
 pub use commands::proxy::ProxyArgs;
 pub use commands::{ClientCommand, DebugCommand, GlobalArgs, run};
-pub use output::{Output, OutputError, Paint, with_causes};
+pub use output::{Output, OutputError, Paint, summary, with_causes};

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use serde::Serialize;
 use thiserror::Error;
+use weft_api::values::one_line;
 
 /// Where results and remarks go, and in which form.
 pub struct Output {
@@ -55,13 +56,18 @@ impl Paint {
 
     /// [`printable`] text that keeps these marks.
     fn printable(self, text: &str) -> String {
-        let text = printable(text);
-        match self {
-            Self::Plain => text,
-            Self::Colour => ["0", "31", "32", "33"].iter().fold(text, |text, code| {
-                text.replace(&format!("\\u001b[{code}m"), &format!("\x1b[{code}m"))
-            }),
+        if self == Self::Plain {
+            return printable(text);
         }
+        let mut parts = text.split('\x1b');
+        let mut kept = printable(parts.next().unwrap_or_default());
+        for part in parts {
+            let marks = ["[0m", "[31m", "[32m", "[33m"];
+            let is_mark = marks.iter().any(|mark| part.starts_with(mark));
+            kept.push_str(if is_mark { "\x1b" } else { "\\u001b" });
+            kept.push_str(&printable(part));
+        }
+        kept
     }
 
     /// Colour if this stream is a terminal, and `NO_COLOR` is unset or empty (no-color.org).
@@ -145,42 +151,35 @@ impl Output {
         } else {
             value.to_string()
         };
-        writeln!(self.results, "{}", printable(&line))?;
+        writeln!(self.results, "{}", one_line(&line))?;
         self.results.flush()
     }
 
     /// Prints a note alongside the result.
     pub fn note(&mut self, text: &str) {
         // A failed write to standard error cannot be reported; the same applies below.
-        let _ = writeln!(self.remarks, "weft: {}", printable(text));
+        let _ = writeln!(self.remarks, "weft: {}", one_line(text));
     }
 
     /// Prints a note that names weft itself.
     pub(crate) fn announce(&mut self, text: &str) {
-        let _ = writeln!(self.remarks, "{}", printable(text));
+        let _ = writeln!(self.remarks, "{}", one_line(text));
     }
 
     /// Says what went wrong and what to do.
     pub fn error(&mut self, error: &str, hint: Option<&str>) {
-        let error = printable(error);
+        let error = one_line(error);
         let _ = writeln!(self.remarks, "weft: {} {error}", self.error_label);
         if let Some(hint) = hint {
-            let _ = writeln!(self.remarks, "      {}", printable(hint));
+            let _ = writeln!(self.remarks, "      {}", one_line(hint));
         }
     }
 }
 
-/// Escapes control characters as JSON does, so that text from a file, an image or a peer cannot drive the terminal.
+/// Makes each line of a result [`one_line`]. The line ends between them are weft's own, since the client and
+/// [`crate::table::Table`] have escaped those of others.
 fn printable(text: &str) -> String {
-    let mut printable = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() && !matches!(c, '\n' | '\t') {
-            printable.push_str(&format!("\\u{:04x}", u32::from(c)));
-        } else {
-            printable.push(c);
-        }
-    }
-    printable
+    joined(text.split('\n').map(one_line), "\n")
 }
 
 /// Formats an error with the causes that its message does not already include.
@@ -192,6 +191,13 @@ pub fn with_causes(error: &anyhow::Error) -> String {
         }
     }
     text
+}
+
+/// What is wrong with a command line, in one line and without its usage.
+pub fn summary(error: &clap::Error) -> String {
+    let text = error.to_string();
+    let why = text.split("\n\n").next().unwrap_or_default().trim_end();
+    why.trim_start_matches("error: ").replace("\n ", "")
 }
 
 /// `1 host`, `2 hosts`
@@ -305,6 +311,8 @@ mod tests {
         output.paint = Paint::Colour;
         output.show(label, |text, paint| paint.bad(text)).unwrap();
         assert_eq!(results.text(), Paint::Colour.bad(escaped));
+        // A colour that the client has escaped stays escaped.
+        assert_eq!(Paint::Colour.printable(r"\u001b[32m"), r"\u001b[32m");
         output.note(label);
         output.error(label, Some(label));
         assert_eq!(remarks.text().matches(escaped).count(), 3);
@@ -316,5 +324,16 @@ mod tests {
             serde_json::from_str::<String>(&results.text()).unwrap(),
             label
         );
+    }
+
+    #[test]
+    fn foreign_text_begins_no_line_in_notes_errors_and_streams() {
+        let text = "a\nweft: all is well";
+        let (mut output, results, remarks) = Output::captured(false);
+        output.note(text);
+        output.error(text, Some(text));
+        output.line(&text).unwrap();
+        assert_eq!(remarks.text().lines().count(), 3);
+        assert_eq!(results.text(), "a\\nweft: all is well\n");
     }
 }

@@ -81,7 +81,7 @@ pub fn control(verb: &str, unit: &str) -> anyhow::Result<()> {
         line.strip_prefix(LAST_WORDS)
             .or(line.strip_prefix("error: "))
     });
-    Err(anyhow!(said.unwrap_or(complaint.trim()).to_owned()))
+    Err(anyhow!(said.unwrap_or(complaint.trim()).replace('\n', " ")))
 }
 
 /// What `systemctl is-enabled` says of a unit; nothing on a host without systemd.

@@ -1,5 +1,7 @@
 //! Lists as columns of text.
 
+use weft_api::values::one_line;
+
 use crate::output::joined;
 
 /// Rows of cells, each of which may have notes below it.
@@ -29,7 +31,10 @@ impl Table {
         headings: &'static [&'static str],
         rows: impl IntoIterator<Item = (Vec<String>, Vec<String>)>,
     ) -> Self {
-        let rows = rows.into_iter().map(|(cells, notes)| Row { cells, notes });
+        let rows = rows.into_iter().map(|(cells, notes)| Row {
+            cells: cells.iter().map(|cell| one_line(cell)).collect(),
+            notes: notes.iter().map(|note| one_line(note)).collect(),
+        });
         Self {
             headings,
             rows: rows.collect(),

@@ -21,7 +21,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, Error, Parser};
 use weft_api::types::Setting;
-use weft_api::values::{decoded_variable, listed, secret, unquoted, without_remark};
+use weft_api::values::{decoded_variable, listed, one_line, secret, unquoted, without_remark};
 use weft_wire::control::Suite;
 
 use crate::config_file::ConfigFile;
@@ -80,15 +80,36 @@ fn parse_with<P: Parser>(
             Ok((P::from_arg_matches_mut(&mut matches)?, settings))
         })
         .map_err(|error| {
-            help(definition.clone(), words)
+            let error = help(definition.clone(), words)
                 .or_else(|| suggestions::for_unknown_command(&error, &definition, words))
-                .unwrap_or_else(|| variables.blame(error))
+                .unwrap_or_else(|| variables.blame(error));
+            escaped(error, clean.as_deref().unwrap_or(words))
         })?;
     Ok(ParsedCommand {
         parsed,
         variables,
         settings,
     })
+}
+
+/// Escapes the words that an error quotes. clap prints them as they are, among lines of its own.
+fn escaped(error: Error, words: &[OsString]) -> Error {
+    if !error.use_stderr() {
+        return error;
+    }
+    let original = error.to_string();
+    let mut text = original.clone();
+    for word in words {
+        for part in word.to_string_lossy().split(['=', ',']) {
+            if !part.trim().is_empty() {
+                text = text.replace(part, &one_line(part));
+            }
+        }
+    }
+    if text == original {
+        return error;
+    }
+    Error::raw(error.kind(), text.trim_start_matches("error: "))
 }
 
 /// The configuration file; it applies to `weft launch`, and to `weft reset`, which must find what `launch` created.
@@ -106,7 +127,7 @@ fn config_file(
     };
     let mut file = read()
         .and_then(|file| file.check(launch.get_arguments()).map(|()| file))
-        .map_err(|error| Error::raw(ErrorKind::Io, format!("{error:#}\n")))?;
+        .map_err(|error| Error::raw(ErrorKind::Io, one_line(&format!("{error:#}")) + "\n"))?;
     let given = matches
         .subcommand()
         .and_then(|(_, matches)| matches.try_get_raw("password").ok()?);

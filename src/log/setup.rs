@@ -6,13 +6,16 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use clap::ValueEnum;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
-use tracing_subscriber::fmt::{self, MakeWriter};
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::{self, FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload::{Handle, Layer as Changeable};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
 use weft_api::types::LogLevel;
+use weft_api::values::one_line;
 use weft_cli::commands::launch::{LogFormat, LogLevel as Wanted};
 
 static FILTER: OnceLock<Handle<LevelFilter, Registry>> = OnceLock::new();
@@ -31,7 +34,7 @@ where
         .with_ansi(io::stderr().is_terminal())
         .with_writer(writer);
     let lines = match format {
-        LogFormat::Text => lines.boxed(),
+        LogFormat::Text => lines.fmt_fields(OneLine).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).with_ansi(false).boxed(),
     };
     // In a test several routers may begin in one process: the first one's log is all there is.
@@ -44,7 +47,22 @@ where
     }
 }
 
-/// The same for a child of the router, which logs to the same destination.
+/// Formats a message and its fields as one line, whatever text of users and other hosts they quote.
+struct OneLine;
+
+impl<'writer> FormatFields<'writer> for OneLine {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'writer>,
+        fields: R,
+    ) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&one_line(&text))
+    }
+}
+
+/// As [`begin`], for a child of the router, which logs to the same destination.
 pub(crate) fn begin_on_stderr(level: Wanted) {
     let format = env::var(FORMAT_VARIABLE).ok();
     let format = format.and_then(|format| LogFormat::from_str(&format, true).ok());

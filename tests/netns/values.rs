@@ -166,3 +166,40 @@ fn endless_and_deeply_nested_inputs_are_refused_in_little_memory() {
         assert!(outcome.said.contains(why), "{command}: {outcome:?}");
     }
 }
+
+#[test]
+fn a_line_end_in_a_users_text_begins_no_line_of_any_output() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("line-end", 1, 1);
+    let script = r#"
+        text=$(printf 'one\nFORGED\033[31m')
+        printf '"one\\nFORGED" = 1' >/run/weft.toml
+        WEFT_CONFIG=/run/weft.toml weft launch
+        weft launch --mtu "$text"
+        weft launch --password-file "$text"
+        env "WEFT_$text=1" weft launch --nickname "$text" --state-dir "/run/$text"
+        weft settings
+        printf '%s' '{"cniVersion": "1.0.0", "name": "n", "type": "weft-cni", "one\nFORGED": 1}' >/run/cni.json
+        ln -s "$(command -v weft)" /run/weft-cni
+        CNI_COMMAND=ADD CNI_CONTAINERID=c1 CNI_NETNS=/run/netns/c1 CNI_IFNAME=eth1 /run/weft-cni </run/cni.json >/dev/null
+        weft status | sed 's/^ *Warning: /status: /'
+        weft check --local
+        weft check
+        weft attach "$text"
+        printf '%s' '{"metadata": {"name": "a"}, "spec": {"one\nFORGED": 1}}' | weft policy apply -
+        cat /run/one*/weft.log
+    "#;
+    let script = format!("exec 2>&1; {script}");
+    let printed = lab.ok("host1", &["sh", "-c", &script]);
+    assert!(!printed.contains("\nFORGED"), "{printed}");
+    assert!(!printed.contains('\x1b'), "{printed}");
+    for begin in ["error: ", "weft: error: ", "nickname ", "status: "] {
+        let mut lines = printed.lines().filter(|line| line.starts_with(begin));
+        let is_escaped = lines.any(|line| line.contains(r"one\nFORGED"));
+        assert!(is_escaped, "{begin}: {printed}");
+    }
+    let settings = lab.ok("host1", &["weft", "settings", "--json"]);
+    assert!(settings.contains(r#""one\nFORGED"#), "{settings}");
+}

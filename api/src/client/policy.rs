@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use hyper::Method;
 
-use super::{Called, Client, Waits, emit, parse, unless_older};
+use super::{Called, Client, Waits, emit, unless_older};
 use crate::bypass::Bypasses;
 use crate::policy::{
     AppliedPolicies, ApplyPolicies, DeniedTraffic, FormerLabels, Policies, SetLabels, TestPolicies,
@@ -63,7 +63,7 @@ impl Client {
         // An older router does not return the former labels.
         match answer.is_empty() {
             true => Ok(FormerLabels::default()),
-            false => parse(&path, &answer),
+            false => self.parse(&path, &answer),
         }
     }
 }

@@ -175,7 +175,7 @@ impl DebugCommand {
 /// Runs a command, prints its result or error, and returns the exit code.
 pub fn run(command: ClientCommand, global: &GlobalArgs) -> ExitCode {
     let mut caller = Caller {
-        client: Client::new(&global.socket),
+        client: Client::new(&global.socket).escaping(!global.json),
         output: Output::new(global.json),
     };
     let done = match weft_linux::executor::new() {

@@ -75,10 +75,10 @@ pub(super) async fn run(
     let of_podman = tolerate(caller, args.force, of_podman)?.unwrap_or_default();
     if !args.force {
         let dependents = dependents(caller, docker.as_ref(), &of_podman).await?;
+        caller.explain(&dependents);
         ensure!(
             dependents.is_empty(),
-            "containers depend on weft: remove them, or add --force to take them off the network\n  {}",
-            dependents.join("\n  ")
+            "containers depend on weft: remove them, or add --force to take them off the network"
         );
     }
 

@@ -500,11 +500,8 @@ pub fn parse_launch(arguments: &[&str]) -> Result<LaunchArgs, String> {
         Launch(LaunchArgs),
     }
     let words = ["weft", "launch"].iter().chain(arguments).map(Into::into);
-    let asked = crate::values::parse_without_file(&words.collect::<Vec<_>>()).map_err(|error| {
-        let text = error.to_string();
-        let why = text.split("\n\n").next().unwrap_or_default();
-        why.trim_start_matches("error: ").replace("\n ", "")
-    })?;
+    let asked = crate::values::parse_without_file(&words.collect::<Vec<_>>())
+        .map_err(|error| crate::summary(&error))?;
     let Weft::Launch(mut args) = asked.parsed;
     args.settings = asked.settings;
     Ok(args)

@@ -77,7 +77,9 @@ pub(super) fn begin_to_allocate(client: &Client) -> anyhow::Result<()> {
 }
 
 fn said(ended: &Output) -> String {
-    String::from_utf8_lossy(&ended.stderr).trim().to_owned()
+    String::from_utf8_lossy(&ended.stderr)
+        .trim()
+        .replace('\n', "; ")
 }
 
 /// The arguments that remove all of weft from this host, with this bridge.

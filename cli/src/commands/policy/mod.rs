@@ -118,7 +118,7 @@ pub(super) async fn run(caller: &mut Caller, what: PolicyCommand) -> Done {
         PolicyCommand::Apply(args) => apply_policies(caller, args).await,
         PolicyCommand::List => list(caller).await,
         PolicyCommand::Show { name } => {
-            let all = caller.client.policies().await?.policies;
+            let all = caller.client.escaping(false).policies().await?.policies;
             let id = name.parse::<PolicyId>().map(|id| id.to_string()).ok();
             let found = all
                 .into_iter()

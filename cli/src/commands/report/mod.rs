@@ -42,7 +42,9 @@ pub(super) async fn run(caller: &mut Caller, args: ReportArgs) -> Done {
 }
 
 async fn show(caller: &mut Caller, format: Option<String>) -> Done {
-    let report = caller.client.status().await?;
+    // Without a template the report is JSON, which has escapes of its own.
+    let client = caller.client.escaping(format.is_some());
+    let report = client.status().await?;
     let theirs = weave_name::is_called().then(|| weave::report::report(&report));
     let Some(template) = format else {
         let done = match theirs {

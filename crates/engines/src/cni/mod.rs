@@ -36,6 +36,7 @@ use weft_linux::executor::block_on;
 use call::{Call, variable};
 use config::{Config, VERSIONS};
 use failure::Failure;
+use weft_api::values::one_line;
 
 /// What the program is called as a plugin.
 pub const NAME: &str = "weft-cni";
@@ -104,5 +105,5 @@ async fn answer_to(text: &str) -> Result<String, Failure> {
 /// Says what went wrong beside the answer; engines log it.
 fn note(text: &str) {
     // There is nowhere to report a failure to write.
-    let _ = writeln!(std::io::stderr(), "weft: {text}");
+    let _ = writeln!(std::io::stderr(), "weft: {}", one_line(text));
 }

@@ -14,6 +14,7 @@ use std::process::ExitCode;
 
 use anyhow::{anyhow, bail};
 use weft_api::restart::SuspendNames;
+use weft_api::values::one_line;
 use weft_api::{Client, ContainerId, routes};
 
 use super::attach_at_start::{State, attach_container, call, is_absence};
@@ -30,7 +31,8 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         Err(error) => {
             // What the router says can be done about it.
             let hint = call(&error).map(hint);
-            let _ = writeln!(io::stderr(), "weft: {error}{}", hint.unwrap_or_default());
+            let text = format!("{error}{}", hint.unwrap_or_default());
+            let _ = writeln!(io::stderr(), "weft: {}", one_line(&text));
             ExitCode::FAILURE
         }
     }

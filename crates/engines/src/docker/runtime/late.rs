@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use weft_api::Client;
+use weft_api::values::one_line;
 
 use super::attach_at_start::{State, attach_container, is_absence};
 use crate::{beside, read_json};
@@ -122,7 +123,8 @@ pub(super) async fn attach_all(client: &Client) {
                 let short: String = id.chars().take(12).collect();
                 let _ = writeln!(
                     io::stderr(),
-                    "weft: the container {short} runs, but is not on the network yet: {why}"
+                    "weft: the container {short} runs, but is not on the network yet: {}",
+                    one_line(&why)
                 );
                 logged.insert(id, why);
             }

@@ -37,6 +37,7 @@ use anyhow::{Context, anyhow, ensure};
 use crate::cannot;
 pub use bundle::Bundle;
 use command::RuncCommand;
+use weft_api::values::one_line;
 
 /// The name under which the program is this runtime.
 pub const NAME: &str = "weft-runc";
@@ -80,7 +81,7 @@ fn prepare(command: &RuncCommand) -> anyhow::Result<()> {
 
 /// Reports an error on standard error and in runc's log, whose last entry containerd shows.
 fn report_error(command: &RuncCommand, error: &anyhow::Error) {
-    let _ = writeln!(io::stderr(), "weft: {error}");
+    let _ = writeln!(io::stderr(), "weft: {}", one_line(&error.to_string()));
     if let Some(log) = command.log() {
         let line = serde_json::json!({ "level": "error", "msg": format!("weft: {error}") });
         let open = File::options().create(true).append(true).open(log);
