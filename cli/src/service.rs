@@ -1,12 +1,14 @@
 //! The router as a service of systemd.
 
+use std::env;
+use std::fs::File;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
-use std::{env, fs};
 
 use anyhow::{Context, anyhow};
 use weft_api::routes::DEFAULT_SOCKET;
+use weft_linux::files;
 
 use crate::flag_parsers::DEFAULT_STATE_DIR;
 
@@ -45,12 +47,14 @@ pub fn enable() -> anyhow::Result<()> {
         let program = if program.starts_with("/usr") {
             program
         } else {
-            fs::copy(program, PROGRAM)
-                .map(|_| PROGRAM.into())
+            File::open(program)
+                .and_then(|own| files::write(Path::new(PROGRAM), 0o755, own))
+                .map(|()| PROGRAM.into())
                 .with_context(|| format!("cannot copy this program to {PROGRAM}"))?
         };
         let path = Path::new(FOLDERS[0]).join(UNIT);
-        fs::write(&path, TEXT.replace(PROGRAM, &program.to_string_lossy()))
+        let text = TEXT.replace(PROGRAM, &program.to_string_lossy());
+        files::write(&path, 0o644, text.as_bytes())
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     control("enable", UNIT)

@@ -59,6 +59,9 @@ async fn set_labels(
         }
         api::check_label(key, value).map_err(|error| Failure::bad(format!("{key:?}: {error}")))?;
     }
+    if labels.operator.is_some() {
+        daemon.command(|peer, _| peer.probe_disk()).await?;
+    }
     // The API server has more to say about a pod.
     let pod = labels.engine.as_ref().and_then(PodRef::of);
     let reported = labels.engine.clone().unwrap_or_default();

@@ -184,3 +184,41 @@ fn running_containers_are_known_whatever_state_the_router_starts_from() {
     sh("weft attach --label role=web 10.32.0.77/24 netns:c2");
     assert!(verdict().contains("allowed"), "{}", verdict());
 }
+
+#[test]
+fn on_a_full_disk_commands_for_an_attached_container_fail_and_change_nothing() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("full-label", 1, 1);
+    let prepare = "mkdir /run/small && mount -t tmpfs -o size=256k,mode=700 tmpfs /run/small
+        weft launch --state-dir /run/small
+        weft attach --label role=old netns:c1
+        weft attach --host
+        weft service add old --port 80 --label role=old
+        weft service add new --port 80 --label role=new
+        ! cat /dev/zero >/run/small/filler";
+    lab.ok("host1", &["sh", "-ec", prepare]);
+    let look = ["sh", "-ec", "weft ps; weft service list"];
+    let before = lab.ok("host1", &look);
+    assert!(before.contains("role=old  1 container"), "{before}");
+
+    // The router learns of the full disk by the first of these, and knows of it for the others.
+    for command in [
+        "weft attach --label role=new netns:c1",
+        "weft attach --label role=new netns:c1",
+        "weft attach netns:c1",
+        "weft attach --host",
+        "weft debug report --bundle /run/small/bundle",
+    ] {
+        let script = format!("timeout 30 {command}");
+        let said = lab.exec("host1", &["sh", "-c", &script]).failure(1);
+        assert!(said.contains("No space left"), "{command}: {said}");
+        assert_eq!(lab.ok("host1", &look), before, "{command}");
+    }
+
+    let recover = "rm /run/small/filler; test ! -e /run/small/bundle
+        weft attach --label role=new netns:c1; weft service list";
+    let after = lab.ok("host1", &["sh", "-ec", recover]);
+    assert!(after.contains("role=new  1 container"), "{after}");
+}

@@ -21,10 +21,10 @@ pub mod podman;
 mod testing;
 
 use std::fs::{File, Permissions};
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-use std::{fs, io};
 
 use anyhow::anyhow;
 use serde::de::DeserializeOwned;
@@ -58,11 +58,10 @@ pub(crate) fn replace(
     // Two pods may write at once, with the same process id. No engine takes a file with this ending for a network.
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let fresh = path.with_extension(format!("{}.weft-new", now.as_nanos()));
-    let replaced = files::replace(path, &fresh, |file| {
+    files::replace(path, &fresh, |file| {
         fill(file)?;
         file.set_permissions(Permissions::from_mode(mode))
-    });
-    replaced.inspect_err(|_| drop(files::remove_if_present(&fresh)))
+    })
 }
 
 /// The content of a JSON file; none if it cannot be read or parsed.

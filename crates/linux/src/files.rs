@@ -1,7 +1,8 @@
 //! Reading, deleting, replacing and locking files.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use rustix::fs::{FlockOperation, flock};
@@ -45,11 +46,28 @@ pub fn replace(
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut file = File::create(fresh)?;
-    fill(&mut file)?;
-    file.sync_all()?;
+    let written = fill(&mut file).and_then(|()| file.sync_all());
     // A program cannot be run while it is open for writing.
     drop(file);
-    fs::rename(fresh, path)
+    written
+        .and_then(|()| fs::rename(fresh, path))
+        .inspect_err(|_| drop(fs::remove_file(fresh)))
+}
+
+/// Gives a file this content and mode, or leaves it as it was, as on a full disk.
+pub fn write(path: &Path, mode: u32, mut content: impl Read) -> io::Result<()> {
+    let fresh = path.with_extension(format!("{}.weft-new", std::process::id()));
+    // Nobody else may open it before it has its mode.
+    remove_if_present(&fresh)?;
+    File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&fresh)?;
+    replace(path, &fresh, |file| {
+        file.set_permissions(Permissions::from_mode(mode))?;
+        io::copy(&mut content, file).map(drop)
+    })
 }
 
 /// Takes the exclusive `flock` of a file, until it is closed. Returns false if somebody else holds a lock on it.
@@ -80,5 +98,17 @@ mod tests {
         assert_eq!(longest.unwrap().len() as u64, MAX_SETTINGS);
         let error = read("/dev/zero", MAX_SETTINGS).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
+    }
+
+    #[test]
+    fn a_write_that_fails_leaves_the_old_file_and_no_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("unit");
+        write(&path, 0o644, b"old".as_slice()).unwrap();
+        // A directory cannot be read, so the write fails after its first bytes.
+        let broken = b"new".chain(File::open(dir.path()).unwrap());
+        write(&path, 0o644, broken).unwrap_err();
+        assert_eq!(fs::read(&path).unwrap(), b"old");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }

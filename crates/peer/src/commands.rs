@@ -30,6 +30,16 @@ use crate::{
 
 pub(crate) type Outcome<T> = Result<Pending<T>, Failure>;
 
+/// A request for an address that the allocator has not answered yet.
+#[derive(Debug)]
+pub(crate) struct AddressRequest {
+    pub(crate) container: ContainerId,
+    /// The address, if the caller has chosen it.
+    pub(crate) claimed: Option<Cidr>,
+    /// The addresses that the container had been given before.
+    pub(crate) held: Vec<IpAddr>,
+}
+
 /// Objects and passwords, which change on all hosts once they are on this one's disk.
 impl Peer {
     /// Applies policies, all or none. The reply waits until they are in force here.
@@ -277,13 +287,33 @@ impl Peer {
         now: Now,
     ) -> Ticket {
         self.set_uptime(now);
-        if let Some((container, _)) = &request {
+        let request = request.map(|(container, claimed)| {
             self.containers
                 .begin_attaching(container.as_str(), now.instant);
-        }
+            AddressRequest {
+                held: self.given_addresses(&container),
+                container,
+                claimed,
+            }
+        });
         let ticket = self.outbox.ticket();
         self.allocations.insert(ticket, request);
         ticket
+    }
+
+    /// The addresses that a container holds, unless it is still waiting to hear of one.
+    fn given_addresses(&self, container: &ContainerId) -> Vec<IpAddr> {
+        if self
+            .outbox
+            .waiting_containers()
+            .any(|other| other == container)
+        {
+            return Vec::new();
+        }
+        let held = self.mesh.ipam.lookup(&convert::container(container));
+        held.into_iter()
+            .map(|(addr, prefix)| convert::cidr(addr, prefix).addr())
+            .collect()
     }
 
     /// Frees one address of a container.
@@ -642,6 +672,13 @@ impl Peer {
         self.exposure.hide(cidr);
         self.derived.stale.links = true;
         Ok(self.reply(Save::Attempted, Enforce::Exposure).with(()))
+    }
+
+    /// Writes the state as it is. A command whose change would be in force before it is saved calls this first, so that
+    /// it fails without a trace on a disk that is full.
+    pub fn probe_disk(&mut self) -> Outcome<()> {
+        self.outbox.disk.touch();
+        Ok(self.reply(Save::Reservation, Enforce::No).with(()))
     }
 
     /// Dials these targets from now on.

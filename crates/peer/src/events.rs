@@ -590,29 +590,29 @@ impl Peer {
             self.derived.stale.services = true;
             return;
         };
-        let save = |holder: ContainerId| {
-            if is_holder(holder.as_str()) {
-                Save::Reservation
-            } else {
-                Save::Address(holder)
-            }
-        };
-        let (answer, save) = match (result, request) {
-            (Err(error), _) => {
+        let allocated = match result {
+            Ok(Allocation::Address { addr, prefix }) => Some(convert::cidr(addr, prefix)),
+            Ok(_) => None,
+            Err(error) => {
                 return self
                     .effects
                     .push_back(Effect::Reply(ticket, Err(convert::request_error(error))));
             }
-            (Ok(_), Some((container, Some(claimed)))) => {
-                (Answer::Address(claimed), save(container))
-            }
-            (Ok(Allocation::Address { addr, prefix }), Some((container, None))) => (
-                Answer::Address(convert::cidr(addr, prefix)),
-                save(container),
-            ),
-            (Ok(_), _) => (Answer::Done, Save::Required),
         };
-        self.outbox.hold(ticket, answer, save, Enforce::No);
+        let given = request.and_then(|request| Some((request.claimed.or(allocated)?, request)));
+        let Some((cidr, request)) = given else {
+            return self
+                .outbox
+                .hold(ticket, Answer::Done, Save::Required, Enforce::No);
+        };
+        // Only a container's new address is worth waiting for until the disk has room.
+        let save = if is_holder(request.container.as_str()) || request.held.contains(&cidr.addr()) {
+            Save::Reservation
+        } else {
+            Save::Address(request.container)
+        };
+        self.outbox
+            .hold(ticket, Answer::Address(cidr), save, Enforce::No);
     }
 }
 

@@ -158,8 +158,8 @@ pub struct Peer {
     /// The network's settings, once a target has told others than this run has.
     adopted: Option<BTreeMap<String, String>>,
     surveys: Surveys,
-    /// The commands that wait for the allocator, with the container and address that each is about.
-    allocations: BTreeMap<Ticket, Option<(ContainerId, Option<Cidr>)>>,
+    /// The commands that wait for the allocator, with the address that each is about.
+    allocations: BTreeMap<Ticket, Option<commands::AddressRequest>>,
     upkeep: Upkeep,
     warnings: Warnings,
     derived: Derived,

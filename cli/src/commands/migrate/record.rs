@@ -35,7 +35,7 @@ impl Record {
     pub(super) fn write(&self) -> anyhow::Result<()> {
         let written = || {
             fs::create_dir_all(DEFAULT_STATE_DIR)?;
-            fs::write(path(), serde_json::to_vec_pretty(self)?)
+            files::write(&path(), 0o600, serde_json::to_vec_pretty(self)?.as_slice())
         };
         written().with_context(not_saved)
     }

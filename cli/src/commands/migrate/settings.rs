@@ -3,9 +3,7 @@
 //! Invariant: every flag of Weave Net's router has a [`Fate`], so that none is dropped without a word.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, bail};
@@ -288,18 +286,7 @@ fn is_generated(path: &Path) -> bool {
 }
 
 fn put(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
-    let written = || -> std::io::Result<()> {
-        let mut options = File::options();
-        let mut file = options
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(mode)
-            .open(path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    };
-    written().with_context(|| not_written(path))
+    files::write(path, mode, text.as_bytes()).with_context(|| not_written(path))
 }
 
 fn not_written(path: &Path) -> String {

@@ -4,7 +4,7 @@
 //! environment and command lines of processes, which may hold secrets, are left out.
 
 use std::fmt::Write as _;
-use std::fs::OpenOptions;
+use std::fs::{self, OpenOptions};
 use std::io::{Read, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -22,23 +22,25 @@ use crate::commands::check::Outcome;
 use crate::output::Paint;
 
 /// Writes the diagnostic bundle to a file that only its owner can read.
-pub(super) async fn run(caller: &mut Caller, file: &Path) -> Done {
+pub(super) async fn run(caller: &mut Caller, path: &Path) -> Done {
     let text = everything(&caller.client).await;
-    if file == Path::new("-") {
+    if path == Path::new("-") {
         return Ok(caller.output.text(&text)?);
     }
-    let written = OpenOptions::new()
+    let file = path.display();
+    let mut open = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
-        .open(file)
-        .and_then(|mut open| open.write_all(text.as_bytes()));
-    let file = file.display();
-    written.with_context(|| {
-        format!(
-            "{file} cannot be written; name a file that does not exist yet, in a folder that does"
-        )
-    })?;
+        .open(path)
+        .with_context(|| {
+            format!(
+                "{file} cannot be written; name a file that does not exist yet, in a folder that does"
+            )
+        })?;
+    open.write_all(text.as_bytes())
+        .inspect_err(|_| drop(fs::remove_file(path)))
+        .with_context(|| format!("{file} cannot be written"))?;
     let note = format!("{file} is written: read it through before you send it");
     caller.output.note(&note);
     Ok(())

@@ -75,7 +75,7 @@ impl Entry {
                         .mode(0o700)
                         .create(dir)
                 })?;
-                fs::write(file, serde_json::to_vec(&all)?)
+                files::write(&file, 0o600, serde_json::to_vec(&all)?.as_slice())
             }
         }
     }

@@ -62,6 +62,11 @@ impl Disk {
         self.changes.pools.insert(pool, saved);
     }
 
+    /// Has the state written although nothing in it has changed.
+    pub(crate) fn touch(&mut self) {
+        self.changed += 1;
+    }
+
     /// Saves our own names of this table.
     pub(crate) fn set_names(&mut self, names: NameTable) {
         self.changed += 1;

@@ -49,7 +49,8 @@ pub(crate) enum Save {
     Attempted,
     /// The container's new address must be written. It waits as long as its caller does, as when no address is free.
     Address(ContainerId),
-    /// The address of an object that is yet to be made must be written. Without that object it is freed again.
+    /// The state must be written, and a failure leaves nothing behind: the address of an object that is yet to be made is
+    /// freed again, and one that a container had already stays.
     Reservation,
 }
 

@@ -7,13 +7,12 @@
 //! Once these lists are set, containers no longer inherit the host's, so its servers and domains are included. A note
 //! next to the configuration records them, since the host may have different ones by the time they are removed.
 
-use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use weft_linux::files::remove_if_present;
+use weft_linux::files::{self, remove_if_present};
 
 use crate::docker::runtime::resolv_conf::{self, name_servers, search_domains};
 use crate::{beside, cannot, read_json};
@@ -174,7 +173,7 @@ impl Note {
     /// Writes another one, or takes it away.
     pub(super) fn write(&self, added: Option<&Resolver>) -> anyhow::Result<()> {
         let done = match added {
-            Some(added) => fs::write(&self.path, json!(added).to_string()),
+            Some(added) => files::write(&self.path, 0o644, json!(added).to_string().as_bytes()),
             None => remove_if_present(&self.path),
         };
         done.map_err(cannot("write", &self.path))
