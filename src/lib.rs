@@ -10,7 +10,7 @@
 //! | [`state`], `survivors`, `machine_identity` | what survives a restart; `weft state` |
 //! | `resolver` | DNS sockets and upstream servers |
 //! | `kubernetes` | what the API server says, as input for the peer |
-//! | [`plugin`], [`proxy`], `docker_sockets` | the processes that Docker talks to |
+//! | [`plugin`], [`proxy`], `docker_sockets`, `scope` | the processes that Docker talks to |
 //! | `listeners`, `runtime_files`, `socket` | the ports, the control socket, and whose a socket is |
 //! | `log`, `clock`, `random`, [`program`] | log lines, time, randomness, and this program started once more |
 //!
@@ -40,6 +40,7 @@ mod resolver;
 pub mod restart;
 mod revival;
 mod runtime_files;
+mod scope;
 mod socket;
 pub mod start;
 pub mod state;

@@ -37,8 +37,8 @@ use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker::watch;
 use weft_linux::executor;
 
-use crate::log;
 use crate::program::companion;
+use crate::{log, scope};
 
 /// Serve Docker's network plugin `weft`
 ///
@@ -261,7 +261,9 @@ fn spawn(mut command: Command) -> io::Result<Child> {
     if !log_lasts() {
         command.stderr(passed_on()?);
     }
-    command.spawn()
+    command
+        .spawn()
+        .inspect(|child| scope::separate(child, "plugin"))
 }
 
 /// Whether our log is a file or the journal, which a process that outlives us may share. The reader of a pipe would

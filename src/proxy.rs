@@ -35,6 +35,7 @@ use weft_linux::executor;
 
 use crate::log;
 use crate::program::companion;
+use crate::scope;
 
 /// Runs `weft proxy` until it is told to end.
 ///
@@ -285,7 +286,8 @@ impl Keeper {
         if std::env::var_os(DOCKER_HOST).is_none() {
             command.env(DOCKER_HOST, format!("unix://{}", self.docker.display()));
         }
-        self.child = said(start(&mut command), "there is no proxy for Docker's API");
+        let started = start(&mut command).inspect(|child| scope::separate(child, "proxy"));
+        self.child = said(started, "there is no proxy for Docker's API");
     }
 }
 

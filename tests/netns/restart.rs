@@ -162,3 +162,37 @@ fn names_of_a_host_whose_router_restarts_within_seconds_are_known_all_the_while(
     });
     println!("names were back after {:?}", launched.elapsed());
 }
+
+#[test]
+fn every_process_is_called_weft_however_it_was_started() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("names", 1, 0);
+    // All processes of the host that run this program, the lab's own included.
+    let list = r#"for process in /proc/[0-9]*; do
+            if [ $process/exe -ef "$(command -v weft)" ] && [ $process/ns/net -ef /proc/self/ns/net ]; then
+                echo "$(cat $process/comm): $(tr '\0' ' ' <$process/cmdline)"
+            fi
+        done 2>/dev/null | grep -v '^:'"#;
+    for start in [
+        "mkdir -p /run/docker; touch $WEFT_DOCKER_SOCKET; weft launch",
+        "weft restart",
+        "weft restart --password=the-password-of-this-lab",
+        "weft stop; ln -s $(command -v weft) /run/other; /run/other launch --no-resume",
+    ] {
+        let script =
+            format!("export WEFT_NO_PLUGIN=false WEFT_DOCKER_SOCKET=/run/no-docker.sock; {start}");
+        lab.ok("host1", &["sh", "-ec", &script]);
+        let processes = eventually("the plugin and the proxy run", SOON, || {
+            let processes = lab.ok("host1", &["sh", "-c", list]);
+            let roles = [" launch", " plugin", " proxy"];
+            let is_whole = roles.iter().all(|role| processes.contains(role));
+            // A process has the kernel's name for it until its first instruction.
+            let are_named = processes.lines().all(|line| line.starts_with("weft: "));
+            ensure(is_whole && are_named, &processes).map(|()| processes)
+        });
+        let router = format!("/proc/{}/comm", lab.router("host1"));
+        assert_eq!(lab.ok("host1", &["cat", &router]), "weft\n", "{processes}");
+    }
+}

@@ -44,6 +44,14 @@ pub fn signal_number(text: &str) -> Option<i32> {
     name.parse().ok().or_else(named).or_else(realtime)
 }
 
+/// Sets the name by which `ps` and `pgrep` know this process. Call it on the main thread; later threads inherit it.
+///
+/// # Errors
+/// The kernel refuses.
+pub fn set_name(name: &std::ffi::CStr) -> std::io::Result<()> {
+    Ok(nix::sys::prctl::set_name(name)?)
+}
+
 /// Ends a process at once.
 ///
 /// # Errors
