@@ -18,6 +18,8 @@ use clap::Arg;
 use serde_json::Value;
 use weft_linux::files;
 
+use crate::variables::Origin;
+
 /// The variable with the file's path; an empty value disables the file.
 const VARIABLE: &str = "WEFT_CONFIG";
 pub(crate) const USUAL: &str = "/etc/weft/weft.toml";
@@ -29,6 +31,8 @@ const MAX_DEPTH: usize = 16;
 pub(crate) struct ConfigFile {
     path: PathBuf,
     settings: BTreeMap<String, Vec<String>>,
+    /// The line of each key.
+    lines: BTreeMap<String, usize>,
 }
 
 impl ConfigFile {
@@ -53,23 +57,41 @@ impl ConfigFile {
         let found: BTreeMap<String, Value> =
             basic_toml::from_str(&text).with_context(|| file.to_string())?;
         let mut settings = BTreeMap::new();
-        for (key, value) in found {
+        let lines = lines_of_keys(&text);
+        for (written, value) in found {
+            let key = written.replace('_', "-");
+            let line = in_line(&lines, &key);
             let values = texts(&value).with_context(|| {
                 format!(
-                    "{file}: {key} is neither a string, a number, true, false, nor a list of them"
+                    "{file}: {written} is neither a string, a number, true, false, nor a list of them{line}"
                 )
             })?;
-            settings.insert(key.replace('_', "-"), values);
+            if settings.insert(key, values).is_some() {
+                bail!("{file}: {written} is set twice, with - and with _{line}: remove one");
+            }
         }
         let path = path.to_owned();
-        Ok(Self { path, settings })
+        Ok(Self {
+            path,
+            settings,
+            lines,
+        })
     }
 
     /// The file's values for an argument, and a description of where they are.
-    pub(crate) fn get(&self, arg: &Arg) -> Option<(&[String], String)> {
+    pub(crate) fn get(&self, arg: &Arg) -> Option<(&[String], Origin)> {
         let key = key(arg)?;
         let values = self.settings.get(&key)?;
-        Some((values, format!("{key} in {}", self.path.display())))
+        let origin = Origin {
+            name: format!("{key} in {}", self.path.display()),
+            line: self.lines.get(&key).copied(),
+            values: if arg.is_hide_env_values_set() {
+                Vec::new()
+            } else {
+                values.clone()
+            },
+        };
+        Some((values, origin))
     }
 
     /// Ignores a key.
@@ -82,12 +104,31 @@ impl ConfigFile {
         let known: Vec<String> = args.filter_map(key).collect();
         if let Some(key) = self.settings.keys().find(|key| !known.contains(key)) {
             let file = self.path.display();
+            let line = in_line(&self.lines, key);
             bail!(
-                "{file}: {key} is not a setting: its keys are `peers` and the long flags of `weft launch`, without the dashes in front"
+                "{file}: {key} is not a setting{line}: its keys are `peers` and the long flags of `weft launch`, without the dashes in front"
             );
         }
         Ok(())
     }
+}
+
+/// The last line that begins with each key or table. The parser keeps no places.
+fn lines_of_keys(text: &str) -> BTreeMap<String, usize> {
+    let mut lines = BTreeMap::new();
+    for (line, number) in text.lines().zip(1..) {
+        if let Some((key, _)) = line.split_once(['=', '.', ']']) {
+            let key = key.trim_matches([' ', '\t', '[', '"', '\'']);
+            lines.insert(key.replace('_', "-"), number);
+        }
+    }
+    lines
+}
+
+/// The line of a key, for the end of a sentence.
+fn in_line(lines: &BTreeMap<String, usize>, key: &str) -> String {
+    let line = lines.get(key).map(|line| format!(" (line {line})"));
+    line.unwrap_or_default()
 }
 
 /// The first line with more nested lists, tables or parts of a key than [`MAX_DEPTH`]. The parser recurses for each.

@@ -48,7 +48,7 @@ fn setting(arg: &Arg, matches: &ArgMatches, variables: &Variables) -> Option<Set
     );
     let from = match variables.origin(flag.as_deref().unwrap_or(id)) {
         _ if !given => "default",
-        Some(origin) => origin,
+        Some(origin) => &origin.name,
         None => "command line",
     };
     Some(Setting {

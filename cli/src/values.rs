@@ -25,7 +25,7 @@ use weft_api::values::{decoded_variable, listed, one_line, secret, unquoted, wit
 use weft_wire::control::Suite;
 
 use crate::config_file::ConfigFile;
-use crate::variables::{LAUNCH, Variables};
+use crate::variables::{LAUNCH, Origin, Variables};
 use crate::{settings, suggestions};
 
 /// A parsed command line.
@@ -223,7 +223,7 @@ fn clean(
             .flatten();
         let mut values = all_cleaned(arg, raw.map(OsStr::new))?;
         let variable = arg.get_env().filter(|_| by_variable);
-        let mut origin = variable.map(|name| name.to_string_lossy().into_owned());
+        let mut origin = variable.map(|name| Origin::variable(&name.to_string_lossy()));
         if values.is_empty() {
             if let Some((texts, place)) = file.get(arg) {
                 values = all_cleaned(arg, texts.iter().map(OsStr::new))?;

@@ -6,11 +6,15 @@ use clap::{Command, Error};
 /// The command whose arguments are the router's settings.
 pub(crate) const LAUNCH: &str = "launch";
 
-/// What weft.service gives `weft launch` as arguments.
-const ARGS: &str = "WEFT_ARGS";
+/// Further arguments of `weft launch`, for a service.
+pub const ARGS: &str = "WEFT_ARGS";
+/// What the first process of a service tells the router about its file of variables.
+pub const SOURCES: &str = "WEFT_SOURCES";
+const PREFIX: &str = "WEFT_";
 /// Variables that belong to no flag.
-const OTHERS: [&str; 11] = [
+const OTHERS: [&str; 13] = [
     ARGS,
+    SOURCES,
     "WEFT_CALLED_AS_WEAVE",
     "WEFT_CIDR",
     "WEFT_CONFIG",
@@ -19,36 +23,86 @@ const OTHERS: [&str; 11] = [
     "WEFT_NO_REWRITE_HOSTS",
     "WEFT_REVIVED",
     "WEFT_RUNC",
+    "WEFT_STDIN_IS_ROUTER",
     "WEFT_WATCHED",
     "WEFT_WITHOUT_DNS",
 ];
-/// Prefixes of the variables that Kubernetes sets for a service named `weft`, and that tests set.
-const NOT_MEANT_FOR_US: [&str; 4] = ["WEFT_SERVICE_", "WEFT_PORT_", "WEFT_TEST_", "WEFT_RELEASED"];
+/// Prefixes of the variables that tests set.
+const OF_TESTS: [&str; 3] = ["WEFT_TEST_", "WEFT_RELEASED", "WEFT_SEEDS"];
+/// How alike two names must be, from 0 to 1, for one to be suggested for the other.
+const MIN_SIMILARITY: f64 = 0.8;
 
-/// Notes on variables that look like weft's but are unknown or have no effect here, since the user relies on them.
-pub fn unknown(definition: &Command, set: impl Iterator<Item = String>) -> Vec<String> {
-    let mut known: Vec<String> = OTHERS.iter().map(|&name| name.to_owned()).collect();
-    let mut commands = vec![definition];
-    while let Some(command) = commands.pop() {
-        let variables = command.get_arguments().filter_map(clap::Arg::get_env);
-        known.extend(variables.map(|name| name.to_string_lossy().into_owned()));
-        commands.extend(command.get_subcommands());
+/// The names of all variables that weft reads.
+#[derive(Debug)]
+pub struct Known(Vec<String>);
+
+impl Known {
+    /// The variables of all commands in this definition, and those that belong to no flag.
+    pub fn of(definition: &Command) -> Self {
+        let mut known: Vec<String> = OTHERS.iter().map(|&name| name.to_owned()).collect();
+        let mut commands = vec![definition];
+        while let Some(command) = commands.pop() {
+            let variables = command.get_arguments().filter_map(clap::Arg::get_env);
+            known.extend(variables.map(|name| name.to_string_lossy().into_owned()));
+            commands.extend(command.get_subcommands());
+        }
+        Self(known)
     }
-    let letters = |name: &str| name.replace('_', "");
-    set.filter(|name| {
-        let foreign = NOT_MEANT_FOR_US.iter().any(|start| name.starts_with(start));
-        name.starts_with("WEFT_") && !foreign && !known.contains(name)
-    })
-    .map(|name| {
-        let meant = known.iter().find(|known| letters(known) == letters(&name));
-        let hint = match meant {
+
+    /// A note if this variable looks like one of weft's, but is none.
+    pub fn complaint(&self, name: &str) -> Option<String> {
+        let is_known = self.0.iter().any(|known| known == name)
+            || OF_TESTS.iter().any(|start| name.starts_with(start));
+        if is_known || !name.to_uppercase().starts_with(PREFIX) {
+            return None;
+        }
+        let hint = match self.nearest(name) {
             Some(meant) => format!("{meant} is"),
             None => "`weft launch --help` lists those that are".to_owned(),
         };
-        format!("{name} has no effect, weft has no such variable: {hint}")
-    })
-    .chain(unused_args())
-    .collect()
+        Some(format!(
+            "{name} has no effect, weft has no such variable: {hint}"
+        ))
+    }
+
+    /// The known name that is most like this one, if any is close.
+    pub fn nearest(&self, name: &str) -> Option<&str> {
+        self.0
+            .iter()
+            .map(|known| (strsim::jaro(&letters(known), &letters(name)), known))
+            .filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
+            .max_by(|(one, _), (other, _)| one.total_cmp(other))
+            .map(|(_, known)| known.as_str())
+    }
+}
+
+/// The part of a variable's name that tells it from the others.
+fn letters(name: &str) -> String {
+    let name = name.to_uppercase();
+    name.trim_start_matches(PREFIX).replace('_', "")
+}
+
+/// Notes on variables that look like weft's but are unknown or have no effect here, since the user relies on them.
+pub fn unknown(definition: &Command, set: impl Iterator<Item = String>) -> Vec<String> {
+    let known = Known::of(definition);
+    let set: Vec<String> = set.collect();
+    set.iter()
+        .filter(|name| !is_service_link(name, &set))
+        .filter_map(|name| known.complaint(name))
+        .chain(unused_args())
+        .collect()
+}
+
+/// Whether Kubernetes sets this variable for a service, such as `weft` or `weft-metrics`.
+fn is_service_link(name: &str, set: &[String]) -> bool {
+    let numbered = name
+        .split("_PORT_")
+        .skip(1)
+        .any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+    let has_host = name
+        .strip_suffix("_PORT")
+        .is_some_and(|service| set.contains(&format!("{service}_SERVICE_HOST")));
+    numbered || has_host || name.ends_with("_SERVICE_HOST") || name.contains("_SERVICE_PORT")
 }
 
 /// A note if `WEFT_ARGS` is set but was not expanded into arguments.
@@ -67,37 +121,91 @@ fn is_left_out(words: &str, given: &str) -> bool {
     !words.all(|word| given.contains(&word.replace(['"', '\''], "")))
 }
 
+/// Whether a text has this word, other than as a part of a longer name, number or path.
+pub fn mentions(text: &str, word: &str) -> bool {
+    !word.is_empty()
+        && text.match_indices(word).any(|(at, _)| {
+            !text[..at].ends_with(is_in_word) && !text[at + word.len()..].starts_with(is_in_word)
+        })
+}
+
+fn is_in_word(c: char) -> bool {
+    c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '/')
+}
+
 /// The flags that were set by a variable or by the configuration file, each with its origin.
 #[derive(Debug, Default)]
-pub struct Variables(Vec<(String, String)>);
+pub struct Variables(Vec<(String, Origin)>);
+
+/// Where the value of a flag comes from.
+#[derive(Debug, Default)]
+pub(crate) struct Origin {
+    /// The variable, or the key and its file.
+    pub(crate) name: String,
+    /// The line in that file.
+    pub(crate) line: Option<usize>,
+    /// The values in that file, unless they are secret.
+    pub(crate) values: Vec<String>,
+}
+
+impl Origin {
+    pub(crate) fn variable(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// The origin as errors name it.
+    fn with_line(&self) -> String {
+        match self.line {
+            Some(line) => format!("{}:{line}", self.name),
+            None => self.name.clone(),
+        }
+    }
+}
 
 impl Variables {
     /// Records the origin of a flag's value.
-    pub(crate) fn add(&mut self, flag: String, origin: String) {
+    pub(crate) fn add(&mut self, flag: String, origin: Origin) {
         self.0.push((flag, origin));
     }
 
     /// Where the value of a flag comes from, unless it was typed.
-    pub(crate) fn origin(&self, flag: &str) -> Option<&str> {
+    pub(crate) fn origin(&self, flag: &str) -> Option<&Origin> {
         self.0
             .iter()
             .find(|(given, _)| given == flag)
-            .map(|(_, origin)| origin.as_str())
+            .map(|(_, origin)| origin)
     }
 
-    /// Replaces the flags in a text with the variables that set them.
+    /// Replaces the flags in a text with the variables or keys that set them. A text that has none, but quotes a value
+    /// of the configuration file, gets that value's place in front.
     pub fn named(&self, text: &str) -> String {
-        let named = |word: &str| {
-            self.0
+        let words: Vec<String> = text.split(' ').map(|word| self.renamed(word)).collect();
+        let named = words.join(" ");
+        let quoted = self.0.iter().find(|(_, origin)| {
+            origin
+                .values
                 .iter()
-                .find_map(|(flag, variable)| {
-                    let rest = word.strip_prefix(flag.as_str())?;
-                    let whole = !rest.starts_with(|c: char| c.is_alphanumeric() || c == '-');
-                    whole.then(|| format!("{variable}{rest}"))
-                })
-                .unwrap_or_else(|| word.to_owned())
-        };
-        text.split(' ').map(named).collect::<Vec<_>>().join(" ")
+                .any(|value| value.len() > 1 && mentions(text, value))
+        });
+        match quoted {
+            Some((_, origin)) if named == text => format!("{}: {text}", origin.with_line()),
+            Some(_) | None => named,
+        }
+    }
+
+    fn renamed(&self, word: &str) -> String {
+        self.0
+            .iter()
+            .filter(|(flag, _)| flag.starts_with('-'))
+            .find_map(|(flag, origin)| {
+                let rest = word.strip_prefix(flag.as_str())?;
+                let whole = !rest.starts_with(|c: char| c.is_alphanumeric() || c == '-');
+                whole.then(|| format!("{}{rest}", origin.with_line()))
+            })
+            .unwrap_or_else(|| word.to_owned())
     }
 
     /// Rewrites an error to name the variable that the value came from.
@@ -110,7 +218,7 @@ impl Variables {
             _ => None,
         };
         if let Some(variable) = blamed {
-            let variable = ContextValue::String(variable.to_owned());
+            let variable = ContextValue::String(variable.with_line());
             error.insert(ContextKind::InvalidArg, variable);
         }
         error
@@ -134,11 +242,40 @@ mod tests {
             "WEFT_PEERS",
             "WEFT_CIDR",
             "WEFT_PORT_80_TCP",
+            "WEFT_METRICS_PORT",
+            "WEFT_METRICS_PORT_6782_TCP_ADDR",
+            "WEFT_METRICS_SERVICE_HOST",
+            "WEFT_METRICS_SERVICE_PORT_HTTP",
+            "WEFT_TEST_SEED",
         ];
         let notes = unknown(&definition, set.iter().map(|&name| name.to_owned()));
         assert_eq!(notes.len(), 2, "{notes:?}");
         assert!(notes[0].ends_with(": WEFT_PASSWORD_FILE is"), "{notes:?}");
         assert!(notes[1].starts_with("WEFT_PEERS "), "{notes:?}");
+    }
+
+    #[test]
+    fn a_misspelt_variable_gets_the_nearest_name() {
+        let known = Known(
+            [
+                "WEFT_PASSWORD",
+                "WEFT_PASSWORD_FILE",
+                "WEFT_MTU",
+                "WEFT_ARGS",
+            ]
+            .map(str::to_owned)
+            .into(),
+        );
+        for (name, meant) in [
+            ("WEFT_PASSWD", Some("WEFT_PASSWORD")),
+            ("WEFT_PASWORD_FILE", Some("WEFT_PASSWORD_FILE")),
+            ("weft_mtu", Some("WEFT_MTU")),
+            ("WEFT_ARG", Some("WEFT_ARGS")),
+            ("WEFT_COLOUR", None),
+        ] {
+            assert!(known.complaint(name).is_some(), "{name}");
+            assert_eq!(known.nearest(name), meant);
+        }
     }
 
     #[test]
@@ -150,7 +287,7 @@ mod tests {
 
     #[test]
     fn an_error_names_the_variable_that_was_used() {
-        let variables = Variables(vec![("--port".to_owned(), "WEFT_PORT".to_owned())]);
+        let variables = Variables(vec![("--port".to_owned(), Origin::variable("WEFT_PORT"))]);
         let message = variables.named("--fastdp-port 1 is the --port of --port: no");
         assert_eq!(message, "--fastdp-port 1 is the WEFT_PORT of WEFT_PORT: no");
     }

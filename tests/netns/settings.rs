@@ -80,12 +80,15 @@ fn a_file_has_settings_and_what_changes_in_it_is_taken_over() {
     write("nickname = \"two\"\ncolour = \"red\"\n");
     let refused = lab.exec("host2", &launch).failure(2);
     assert!(
-        refused.contains("/run/weft.toml: colour is not a setting"),
+        refused.contains("/run/weft.toml: colour is not a setting (line 2)"),
         "{refused}"
     );
     write("mtu = 9\n");
     let refused = lab.exec("host2", &launch).failure(2);
-    assert!(refused.contains("mtu in /run/weft.toml"), "{refused}");
+    assert!(refused.contains("mtu in /run/weft.toml:1"), "{refused}");
+    write("mtu = 1300\npeers = [\"no#host\"]\n");
+    let refused = lab.exec("host2", &launch).failure(1);
+    assert!(refused.contains("peers in /run/weft.toml:2"), "{refused}");
 
     write("nickname = \"two\"\ndns-ttl = 3\n");
     lab.ok("host2", &launch);
