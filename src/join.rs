@@ -32,10 +32,10 @@ use weft_wire::control::{Refusal, RefusalReason};
 
 use crate::clock::now;
 use crate::config::Config;
+use crate::program::TOKEN;
 use crate::random;
 use crate::state::{Launched, State, Store};
 
-const VARIABLE: &str = "WEFT_TOKEN";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than an admin host waits for its disk.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -52,7 +52,7 @@ Examples:
   weft join weft1_… --foreground       as the first process of a container")]
 pub struct JoinArgs {
     /// What `weft invite` printed; - reads it from standard input
-    #[arg(value_name = "TOKEN", env = VARIABLE, hide_env_values = true)]
+    #[arg(value_name = "TOKEN", env = TOKEN, hide_env_values = true)]
     pub token: Password,
     /// Flags for `weft launch`; with any, no service is set up
     #[arg(
@@ -112,7 +112,7 @@ pub fn run(global: &GlobalArgs, args: &JoinArgs, launch: &LaunchArgs) -> anyhow:
         .arg("launch")
         .args(&args.arguments)
         .env("WEFT_SOCKET", &global.socket)
-        .env_remove(VARIABLE)
+        .env_remove(TOKEN)
         .exec();
     Err(error).context("this host has joined, but its router cannot be launched")
 }

@@ -27,6 +27,7 @@ use weft_wire::PeerName;
 
 use crate::config::Config;
 use crate::docker_sockets::DockerSockets;
+use crate::env_file::{Circumstances, Sources};
 use crate::handover::standby;
 use crate::log::{self, Log};
 use crate::program::{
@@ -85,7 +86,17 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
     if !args.takeover && !args.detached {
         proxy::check_listeners(args, &global.socket)?;
     }
-    let last = Launched::last(&args.host.state_dir).filter(|_| !args.no_resume);
+    let last = Launched::last(&args.host.state_dir);
+    let uses_variable = args.identity.password_file.is_none() && !is_certified;
+    Sources::inherited().check(Circumstances {
+        is_open: password.is_none() && !is_certified,
+        was_open: last.as_ref().is_some_and(|last| !last.password),
+        is_password_new: uses_variable
+            && !last
+                .as_ref()
+                .is_some_and(Launched::may_have_altered_password),
+    })?;
+    let last = last.filter(|_| !args.no_resume);
     if password.is_none() && !is_certified && last.as_ref().is_some_and(|last| last.password) {
         bail!(
             "this host had the network's password when it was launched last, and has none now: its peers would refuse it, and anybody could join it. Give the password as before (WEFT_PASSWORD, --password-file), or if it had a certificate, join again by a new invitation; or begin a network without one by `weft launch --no-resume`"

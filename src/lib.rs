@@ -3,6 +3,7 @@
 //! | module | |
 //! | --- | --- |
 //! | [`launch`], [`start`], `config` | `weft launch`: the arguments, the order of startup, background or foreground |
+//! | [`env_file`] | the variables of the service, from `/etc/default/weft` |
 //! | [`restart`], `handover`, `revival` | `weft restart`, how one router takes over from another, and the start after a crash |
 //! | `daemon` | the event loop, which runs the peer, and TCP under its control connections |
 //! | `http`, `metrics` | the API's server side, and the status page |
@@ -22,6 +23,7 @@ mod clock;
 mod config;
 mod daemon;
 mod docker_sockets;
+pub mod env_file;
 mod handover;
 mod http;
 mod inspection;

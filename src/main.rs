@@ -12,6 +12,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use weft::env_file::{self, Sources};
 use weft::state::command::{self as state, StateArgs};
 use weft::{join, launch, plugin, proxy, restart, start};
 use weft_cli::commands::lab::LabArgs;
@@ -96,7 +97,18 @@ fn main() -> ExitCode {
     if let Some(code) = called_by_docker(&words) {
         return code;
     }
+    if let Err(error) = env_file::apply(&words, Weft::command) {
+        Output::new(false).error(&with_causes(&error), None);
+        return exit::ERROR.into();
+    }
     let asked = values::parse::<Weft>(&words).unwrap_or_else(|error| {
+        if let Some(located) = Sources::inherited()
+            .locate(&summary(&error))
+            .filter(|_| error.use_stderr())
+        {
+            Output::new(false).error(&located, None);
+            std::process::exit(error.exit_code());
+        }
         // Weave Net scripts expect a single exit code for all errors.
         if weave_name::is_called() && error.use_stderr() {
             let _ = error.print();
@@ -146,6 +158,7 @@ fn main() -> ExitCode {
         return exit::OK.into();
     };
     let text = asked.variables.named(&with_causes(&error));
+    let text = Sources::inherited().locate(&text).unwrap_or(text);
     Output::new(global.json).error(&text, None);
     match error.is::<start::AlreadyRunning>() {
         true => exit::ALREADY_RUNNING.into(),

@@ -15,6 +15,8 @@ use crate::log;
 
 /// The variable with the network's password.
 pub(crate) const PASSWORD: &str = "WEFT_PASSWORD";
+/// The variable with an invitation, for `weft join`.
+pub(crate) const TOKEN: &str = "WEFT_TOKEN";
 /// A switch: its value, if it has one, is in the same word.
 const FOREGROUND: &str = "--foreground";
 /// Environment variables that other processes must not inherit.

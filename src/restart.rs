@@ -16,6 +16,7 @@ use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use weft_api::Client;
 use weft_cli::commands::launch::greeting;
+use weft_cli::variables::{ARGS, SOURCES};
 use weft_cli::weave_name::REVIVED;
 use weft_cli::{GlobalArgs, relaunch, service, summary};
 use weft_linux::descriptors::trusted_peer;
@@ -44,8 +45,9 @@ pub struct RestartArgs {
 }
 
 /// The variables that say how a process was started, and are no settings.
-const OF_PROCESS: [&str; 5] = [
-    "WEFT_ARGS",
+const OF_PROCESS: [&str; 6] = [
+    ARGS,
+    SOURCES,
     "WEFT_FOREGROUND",
     DETACHED,
     STANDING_BY,

@@ -22,7 +22,7 @@ use weft_cli::commands::launch::Password;
 use weft_dataplane::{DataPlane, Forwarding};
 use weft_linux::executor;
 use weft_linux::reconcile::Kernel;
-use weft_peer::{Handover, Peer, Start, run_number};
+use weft_peer::{Handover, Input, Peer, Start, run_number};
 use weft_router::Psk;
 use weft_wire::PeerUid;
 
@@ -36,6 +36,7 @@ use crate::daemon::{
     inherited_taps, settings,
 };
 use crate::docker_sockets::DockerSockets;
+use crate::env_file;
 use crate::handover::gate::Gate;
 use crate::handover::{Kept, Predecessor, PredecessorGone, Sessions, Sockets, Successor};
 use crate::kubernetes::Kubernetes;
@@ -249,7 +250,11 @@ impl Launch<'_> {
             info!("took over from the last router");
         }
         sockets.close_unused();
-        announce(self.args, &config);
+        let sources = env_file::Sources::inherited();
+        for warning in sources.warnings() {
+            daemon.peer.handle(Input::Warning(warning), now());
+        }
+        announce(self.args, &config, &sources);
         if let Err(error) = weft_linux::priority::raise_control() {
             debug!(%error, "the event loop runs at normal priority");
         }
@@ -354,11 +359,11 @@ impl Launch<'_> {
 }
 
 /// Starts what needs a complete router, and tells the service manager.
-fn announce(args: &LaunchArgs, config: &Config) {
+fn announce(args: &LaunchArgs, config: &Config, sources: &env_file::Sources) {
     let (peer, socket) = (&config.peer, &config.host.socket);
-    if let Err(error) =
-        Launched::new(&args.settings, peer.mesh.password).save(&config.host.state_dir)
-    {
+    let mut launched = Launched::new(&args.settings, peer.mesh.password);
+    launched.exact_password = !sources.alters_password();
+    if let Err(error) = launched.save(&config.host.state_dir) {
         warn!(%error, "cannot save the launch settings for the next run");
     }
     start_plugin(args, socket);

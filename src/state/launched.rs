@@ -36,6 +36,9 @@ const NETWORK: &str = "the network";
 pub(crate) struct Launched {
     /// Whether it had the network's password, or a certificate.
     pub(crate) password: bool,
+    /// Whether it is known that the password was read as it was written. Releases before 0.3.0 do not say.
+    #[serde(default)]
+    pub(crate) exact_password: bool,
     /// Whether they are the network's.
     #[serde(default)]
     pub(crate) adopted: bool,
@@ -51,6 +54,7 @@ impl Launched {
             .filter(|setting| SHARED.contains(&&*setting.name));
         Self {
             password,
+            exact_password: false,
             adopted: settings.iter().any(|setting| setting.from == NETWORK),
             settings: shared
                 .map(|setting| (setting.name.clone(), setting.value.clone()))
@@ -62,9 +66,15 @@ impl Launched {
     pub(crate) fn adopting(settings: BTreeMap<String, String>, password: bool) -> Self {
         Self {
             password,
+            exact_password: false,
             adopted: true,
             settings,
         }
+    }
+
+    /// Whether the run may have had its password from a line that is read otherwise than it is written.
+    pub(crate) fn may_have_altered_password(&self) -> bool {
+        self.password && !self.exact_password
     }
 
     /// The shared settings that are left to the network. A default subnet goes with its range.

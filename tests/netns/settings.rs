@@ -2,7 +2,7 @@
 
 use weft_api::report::Overlay;
 
-use super::support::{Lab, SOON, connections, ensure, eventually, possible};
+use super::support::{Lab, Outcome, SOON, connections, ensure, eventually, possible};
 
 const FILE: &str = "/run/weft.toml";
 
@@ -126,4 +126,80 @@ fn a_file_has_settings_and_what_changes_in_it_is_taken_over() {
             format!("{:?}", report.router.connections),
         )
     });
+}
+
+/// Launches host1 as its service would, with this file of variables, which `printf` writes.
+fn launch_with_variables(lab: &Lab, text: &str) -> Outcome {
+    let script = r#"printf "$0" >/run/variables; weft launch --env-file=/run/variables --takeover"#;
+    lab.exec("host1", &["sh", "-ec", script, text])
+}
+
+/// The ids of the passwords that host1 accepts.
+fn passwords(lab: &Lab) -> String {
+    lab.ok("host1", &["sh", "-c", "weft password list | cut -d' ' -f1"])
+}
+
+#[test]
+fn a_file_of_variables_gives_the_password_or_a_refusal_with_the_line() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("variables", 1, 0);
+    for (text, line) in [
+        (r"\nWEFT_PASSWD=hunter2-hunter2", 2),
+        (r"WEFT_PASSWORD=\nhunter2-hunter2", 2),
+        (r"WEFT_PASSWORD=hunter2\\-hunter2", 1),
+        (r"WEFT_ARGS='h2\nWEFT_PASSWORD=hunter2-hunter2", 1),
+        (r"WEFT_PASSWORD=hunter2-hunter2\nWEFT_MTU=9", 2),
+        (r"WEFT_PASSWORD=hunter2-hunter2\nWEFT_ARGS=--colour", 2),
+        (r"WEFT_PASSWORD=hunter2-hunter2\nWEFT_ARGS='h2 h#3'", 2),
+        (r"\n\nWEFT_PASSWORD_FILE=/run/none", 3),
+    ] {
+        let outcome = launch_with_variables(&lab, text);
+        let place = format!("weft: error: /run/variables:{line}: ");
+        assert_ne!(outcome.code, Some(0), "{text}");
+        assert!(outcome.said.contains(&place), "{text}: {outcome:?}");
+        assert!(!outcome.said.contains("hunter2"), "{text}: {outcome:?}");
+    }
+
+    lab.ok("host1", &["weft", "launch", "--password=hunter2-hunter2"]);
+    let expected = passwords(&lab);
+    let text = r"\357\273\277export WEFT_PASSWORD=hunter2-hunter2\r\nWEFT_NICKNAME=K\344se\r\nWEFT_ARGS='h2 h3' # others\nWEFT_MTUU=1";
+    launch_with_variables(&lab, text).success();
+    assert_eq!(passwords(&lab), expected);
+    let report = lab.report("host1");
+    assert_eq!(report.router.nickname, "Käse");
+    assert_eq!(report.router.targets, ["h2", "h3"]);
+    let warning =
+        "/run/variables:4: WEFT_MTUU has no effect, weft has no such variable: WEFT_MTU is";
+    assert!(
+        report.warnings.iter().any(|text| text == warning),
+        "{:?}",
+        report.warnings
+    );
+}
+
+#[test]
+fn a_host_whose_backslash_was_dropped_keeps_its_password_and_is_warned() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("backslash", 1, 0);
+    let text = r"WEFT_PASSWORD=hunter2\\-hunter2";
+    lab.ok("host1", &["weft", "launch", "--password=hunter2-hunter2"]);
+    let expected = passwords(&lab);
+    launch_with_variables(&lab, text).failure(1);
+
+    // The record of the last launch, as releases write it whose service had the file read by systemd.
+    let record = r#"echo '{"password": true}' >/var/lib/weft/launched.json"#;
+    lab.ok("host1", &["sh", "-c", record]);
+    for _ in 0..2 {
+        launch_with_variables(&lab, text).success();
+        assert_eq!(passwords(&lab), expected);
+    }
+    let warnings = lab.exec("host1", &["weft", "check", "--local"]).printed;
+    assert!(
+        warnings.contains("/run/variables:1: a backslash"),
+        "{warnings}"
+    );
 }
