@@ -5,6 +5,7 @@
 //! must have at least a twentieth of what the machines reach without weft: an emulated processor seals slowly. In the
 //! short form, which takes the program as the tests have it and not an optimised one, a quarter of that is enough.
 
+mod defaults;
 mod image;
 mod machine;
 mod manual;
@@ -39,7 +40,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if let Some(count) = options.upgrades {
         return upgrades::run(count);
     }
-    let (program, least) = if options.short {
+    let (program, least) = if options.short || options.defaults_only {
         // With any test comes the program, as all tests have it: nothing is compiled twice.
         cargo("build", "test --workspace --locked --no-run --test tidy").run()?;
         (built("debug/weft")?, LEAST / 4.0)
@@ -47,6 +48,14 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         // The static one runs on releases older than this machine's, too.
         (crate::program()?.file, LEAST)
     };
+    if options.defaults_only || options.is_whole {
+        image::make(&["trixie"])?;
+        defaults::run(&Lan::new()?, &program)?;
+    }
+    if options.defaults_only {
+        println!("machines: 1 passed, 0 failed");
+        return Ok(());
+    }
     let lan = Lan::new()?;
     let mut site = Site::new(&lan, &options.suites, &program, least)?;
     for step in &options.steps {
@@ -64,6 +73,10 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
 /// What was asked for.
 struct Options<'a> {
     short: bool,
+    /// Only the slips in `/etc/default/weft` are tried, on one machine and with the program of the tests.
+    defaults_only: bool,
+    /// No step is left out.
+    is_whole: bool,
     /// After a failure the machines run on until somebody has looked at them.
     hold: bool,
     /// Only the images are made.
@@ -76,12 +89,14 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn parse(args: &[&'a str]) -> Result<Self, String> {
+        let mut defaults_only = false;
         let (mut short, mut hold, mut images) = (false, false, false);
         let (mut chosen, mut suites, mut upgrades) = (None, None, None);
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             match *arg {
                 "--short" => short = true,
+                "--defaults" => defaults_only = true,
                 "--hold" => hold = true,
                 "--images" => images = true,
                 "--upgrades" => {
@@ -121,6 +136,8 @@ impl<'a> Options<'a> {
         }
         Ok(Self {
             short,
+            defaults_only,
+            is_whole: !short && chosen.is_none(),
             hold,
             images,
             upgrades,

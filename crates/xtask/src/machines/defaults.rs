@@ -1,0 +1,177 @@
+//! Slips in `/etc/default/weft` under a real systemd: each ends with the right password, or with a refusal that names
+//! the line. Then the service is reloaded and restarted, and its processes are looked for.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::BOOTED;
+use super::machine::{Clock, Lan, Machine};
+use crate::debian::finish;
+use crate::project;
+
+const PASSWORD: &str = "correct-horse-battery";
+
+/// What a start with a file must come to.
+enum Outcome {
+    /// The router has [`PASSWORD`], and this script succeeds.
+    Runs(&'static str),
+    /// `systemctl start` fails, and the journal has an error that begins like this.
+    Refused(&'static str),
+}
+
+/// Each case has a name and a script that prints the file, with the password in `$P`.
+const CASES: &[(&str, &str, Outcome)] = &[
+    (
+        "export",
+        r#"echo "export WEFT_PASSWORD=$P""#,
+        Outcome::Runs(""),
+    ),
+    (
+        "a byte order mark",
+        r"printf '\357\273\277WEFT_PASSWORD=%s\nWEFT_ARGS=h2\n' $P",
+        Outcome::Runs("weft status targets | grep -x h2"),
+    ),
+    (
+        "a Latin-1 letter",
+        r"printf 'WEFT_NICKNAME=K\344se\nWEFT_PASSWORD=%s\nWEFT_ARGS=h2\n' $P",
+        Outcome::Runs("weft status targets | grep -x h2; weft status | grep Käse"),
+    ),
+    (
+        "a misspelt name",
+        "echo WEFT_PASSWD=$P",
+        Outcome::Refused("/etc/default/weft:1: "),
+    ),
+    (
+        "an unquoted backslash",
+        r"printf '\nWEFT_PASSWORD=%s\\x\n' $P",
+        Outcome::Refused("/etc/default/weft:2: "),
+    ),
+    (
+        "an unclosed quote",
+        r#"printf "WEFT_ARGS='h2 h3\nWEFT_PASSWORD=%s\n" $P"#,
+        Outcome::Refused("/etc/default/weft:1: "),
+    ),
+    (
+        "a comment behind quotes",
+        r#"printf "WEFT_ARGS='h2 h3' # the others\nWEFT_PASSWORD=%s\n" $P"#,
+        Outcome::Runs(r#"[ "$(weft status targets | xargs)" = 'h2 h3' ]"#),
+    ),
+    (
+        "UTF-16 with CRLF",
+        r"printf 'WEFT_PASSWORD=%s\r\nWEFT_MTU=1300\r\n' $P | iconv -t UTF-16",
+        Outcome::Runs("weft status | grep 'MTU: 1300'"),
+    ),
+    (
+        "an unknown variable",
+        r"printf 'WEFT_PASSWORD=%s\nWEFT_MTUU=1300\n' $P",
+        Outcome::Runs("weft status | grep '/etc/default/weft:2: WEFT_MTUU .* WEFT_MTU is'"),
+    ),
+    (
+        "a wrong value",
+        r"printf 'WEFT_PASSWORD=%s\nWEFT_MTU=9\n' $P",
+        Outcome::Refused("/etc/default/weft:2: "),
+    ),
+    (
+        "a link that leads nowhere",
+        "ln -sf /nowhere /etc/default/weft",
+        Outcome::Refused("cannot read /etc/default/weft"),
+    ),
+];
+
+/// How many of the first [`CASES`] are repeated with a unit that has systemd read the file, as earlier releases' do.
+const WITH_EARLIER_UNIT: usize = 6;
+
+const FORGET: &str =
+    "systemctl stop weft; rm -rf /var/lib/weft /run/weft/weft.containers /etc/default/weft";
+const PASSWORD_ID: &str = "weft password list | cut -d' ' -f1";
+
+/// Tries all cases on a machine of Debian 13.
+pub(super) fn run(lan: &Lan, program: &Path) -> Result<(), String> {
+    let mut machine = Machine::new(lan, 1, "trixie")?;
+    machine.switch_on(Clock::Host)?;
+    let stripped = lan.folder.join("weft");
+    finish(Command::new("strip").arg("-o").arg(&stripped).arg(program))?;
+    machine.wait_until_up()?;
+    machine.put(&stripped, "/usr/local/bin/weft")?;
+    machine.put(&project().join("dist/weft.service"), "/etc/systemd/system/")?;
+    machine.wait("Docker is up", BOOTED, "systemctl is-active docker")?;
+    let id = machine.sh(&format!(
+        "echo WEFT_PASSWORD={PASSWORD} >/etc/default/weft
+        systemctl daemon-reload; systemctl start weft; {PASSWORD_ID}"
+    ))?;
+    if id.is_empty() {
+        return Err("a file without a slip gives the router no password".to_owned());
+    }
+
+    for case in CASES {
+        try_case(&machine, case, &id)?;
+    }
+    follow_processes(&machine, &id)?;
+    machine.sh(&format!("! journalctl --no-pager | grep {PASSWORD}"))?;
+    println!("== the journal does not have the password");
+
+    machine.sh(
+        r"sed -i 's| --env-file=[^ ]*||; s|^Environment=WEFT_ARGS=$|&\nEnvironmentFile=-/etc/default/weft|' \
+            /etc/systemd/system/weft.service
+        systemctl daemon-reload",
+    )?;
+    println!("== with the unit of an earlier release");
+    for case in &CASES[..WITH_EARLIER_UNIT] {
+        try_case(&machine, case, &id)?;
+    }
+    Ok(())
+}
+
+/// Starts the service for the first time with the file of a case. `id` is that of the right password.
+fn try_case(
+    machine: &Machine<'_>,
+    (name, file, outcome): &(&str, &str, Outcome),
+    id: &str,
+) -> Result<(), String> {
+    let look = match outcome {
+        Outcome::Runs(more) => {
+            format!("systemctl start weft; [ \"$({PASSWORD_ID})\" = {id} ]\n{more}")
+        }
+        Outcome::Refused(error) => format!(
+            "journalctl --sync; journalctl -n 1 --cursor-file=/run/cursor >/dev/null
+            if systemctl start weft; then exit 1; fi
+            systemctl stop weft; journalctl --sync
+            journalctl -o cat --cursor-file=/run/cursor | grep -m 1 '^weft: error: {error}'"
+        ),
+    };
+    let script = format!("{FORGET}; P={PASSWORD}; ({file}) >/etc/default/weft\n{look}");
+    let found = machine.sh(&script).map_err(|why| {
+        let journal = machine.sh("journalctl -o cat -u weft -n 20");
+        format!("{name}: {why}\n{}", journal.unwrap_or_default())
+    })?;
+    match outcome {
+        Outcome::Runs(_) => println!("== {name}: the right password"),
+        Outcome::Refused(_) => println!("== {name}: {found}"),
+    }
+    Ok(())
+}
+
+/// However the service is started, `pgrep` finds its three processes, and systemd finds none left over.
+fn follow_processes(machine: &Machine<'_>, id: &str) -> Result<(), String> {
+    machine.sh(&format!(
+        "{FORGET}; echo WEFT_PASSWORD={PASSWORD} >/etc/default/weft"
+    ))?;
+    let look = "pgrep -x weft | grep -x $(systemctl show -P MainPID weft)
+        for role in plugin proxy; do
+            grep /weft-$role- /proc/$(pgrep -ax weft | awk \"/ $role / { print \\$1 }\")/cgroup
+        done";
+    for start in [
+        "systemctl start weft",
+        "echo WEFT_DNS_TTL=7 >>/etc/default/weft; weft restart; weft settings | grep 'dns-ttl  *7  *WEFT_DNS_TTL'",
+        "systemctl restart weft",
+        "systemctl stop weft; systemctl start weft",
+        // The running router goes on, and the caller hears why.
+        "echo WEFT_PASSWORD x >>/etc/default/weft; weft restart 2>&1 | grep 'error: /etc/default/weft:3: '",
+    ] {
+        machine.sh(&format!("{start}\n[ \"$({PASSWORD_ID})\" = {id} ]"))?;
+        machine.wait("all processes are found", BOOTED, look)?;
+    }
+    machine.sh("! journalctl --no-pager -u weft | grep -E 'left-over|remains running'")?;
+    println!("== all processes are called weft, and none is left over");
+    Ok(())
+}
