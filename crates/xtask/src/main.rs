@@ -52,6 +52,8 @@ cargo xtask machines [--short] [--steps N,…] [--hold] [--images] [SUITE,…]
                     restarted, cut off and firewalled (root); --short takes two machines and fewer steps,
                     --steps takes some of them only, --hold lets you look in after a failure, --images only makes
                     the machines' disks
+cargo xtask machines --defaults
+                    only the first step of a whole run: slips in /etc/default/weft, on one Debian 13 machine (root)
 cargo xtask machines --upgrades N
                     the package is upgraded N times on Debian 13, under pings, a stream, queries, connections and
                     attaches, of which none may fail (root, a minute or two for each)
