@@ -373,10 +373,26 @@ mod tests {
     #[test]
     fn a_state_of_release_0_2_0_is_read_whole_and_written_the_same() {
         let recorded = include_str!("state/released-0.2.0.json");
+        assert_read_whole(recorded, "9a:b2:9d:30:02:68");
+    }
+
+    /// The release after 0.2.0 calls itself 0.2.0 too.
+    #[test]
+    fn states_of_the_second_release_0_2_0_are_read_whole_and_written_the_same() {
+        let recorded = include_str!("state/released-0.2.0-b.json");
+        assert_read_whole(recorded, "52:2b:3e:8c:93:6f");
+        let recorded = include_str!("state/released-0.2.0-b-certificates.json");
+        let state = assert_read_whole(recorded, "d2:eb:93:32:62:57");
+        assert!(state.trust.unwrap().network_key.is_some());
+        assert_eq!(state.invitations.len(), 1);
+    }
+
+    /// Reads the recorded state of this peer, which has one object of each kind, and writes it again.
+    fn assert_read_whole(recorded: &str, peer: &str) -> State {
         let mut state: State = serde_json::from_str(recorded).unwrap();
         assert_eq!(check::problems(&state), Vec::<String>::new());
         let name = state.identity().unwrap().peer_name();
-        assert_eq!(name.to_string(), "9a:b2:9d:30:02:68");
+        assert_eq!(name.to_string(), peer);
         let kinds = [&state.policies, &state.gateways, &state.services];
         assert_eq!(kinds.map(BTreeMap::len), [1; 3]);
         assert_eq!((state.passwords.len(), state.operator_labels.len()), (2, 1));
@@ -388,6 +404,7 @@ mod tests {
         let written = written.lines().map(str::trim);
         let written: Vec<_> = written.filter(|l| *l != "\"machine\": null,").collect();
         assert_eq!(written, recorded.lines().map(str::trim).collect::<Vec<_>>());
+        state
     }
 
     #[test]

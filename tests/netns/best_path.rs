@@ -222,10 +222,16 @@ fn a_released_router_is_reached_beside_a_link_over_tcp() {
     if !possible() {
         return;
     }
-    let program = released().pop().unwrap();
+    // The last release knows costs and lanes, and the one before it does not.
+    for program in released().iter().rev().take(2) {
+        reach_released_router(program);
+    }
+}
+
+fn reach_released_router(program: &str) {
     let lab = Lab::bare("mixed-paths", 3, 1);
     drop_at_host2(&lab, "ip saddr 198.18.0.1 meta l4proto udp");
-    for (n, program) in (1..).zip([WEFT, WEFT, &program]) {
+    for (n, program) in (1..).zip([WEFT, WEFT, program]) {
         let script = format!(
             "{program} launch {PASSWORD} host1; {program} attach netns:c{n}; {program} dns-add --name c{n} netns:c{n}"
         );

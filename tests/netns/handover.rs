@@ -426,7 +426,11 @@ fn a_release_is_replaced_with_its_settings_and_as_a_neighbour_notices_nothing() 
                 &format!("{before} attach --name c{n} netns:c{n}"),
             );
         }
-        lab.ok("host1", &["weft", "restart"]);
+        // A release that can hand over is replaced under traffic, and takes over again at the end.
+        let can_hand_over = lab.exec("host1", &[&before, "restart", "--help"]).code == Some(0);
+        if !can_hand_over {
+            lab.ok("host1", &["weft", "restart"]);
+        }
         lab.pings("c1", "c2", SOON);
         let lost = terminations(&lab, "host2");
         let tasks = vec![
@@ -435,6 +439,10 @@ fn a_release_is_replaced_with_its_settings_and_as_a_neighbour_notices_nothing() 
         ];
         for _ in 0..5 {
             lab.ok("host1", &["weft", "restart"]);
+        }
+        assert_eq!(lab.report("host1").version, env!("CARGO_PKG_VERSION"));
+        if can_hand_over {
+            lab.ok("host1", &[&before, "restart"]);
         }
         end_unharmed(tasks);
         assert_eq!(terminations(&lab, "host2"), lost);

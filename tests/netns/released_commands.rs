@@ -72,9 +72,8 @@ fn flags_in(help: &str) -> BTreeSet<String> {
 /// Adds a command of a program and all below it. What its help hides, its shell completion has.
 fn explore(program: &str, completion: &str, command: &str, found: &mut Surface) {
     let text = help(program, command, None).success();
-    let case = format!(" {})\n", command.replace([' ', '-'], "__subcmd__"));
     let offered = completion
-        .split_once(&case)
+        .split_once(&case_of(command))
         .and_then(|(_, rest)| rest.split('"').nth(1));
     let offered = offered.unwrap_or_default().split_whitespace();
     let flags = found.entry(command.to_owned()).or_default();
@@ -85,17 +84,23 @@ fn explore(program: &str, completion: &str, command: &str, found: &mut Surface) 
             .filter(|word| word.starts_with('-'))
             .map(str::to_owned),
     );
-    if let Some((_, rest)) = text.split_once("\nCommands:\n") {
-        let lines = rest.lines().take_while(|line| !line.is_empty());
-        let shown = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-        let names: BTreeSet<&str> = shown.chain(offered).collect();
-        for name in names
-            .into_iter()
-            .filter(|name| name.starts_with(|c: char| c.is_ascii_lowercase()) && *name != "help")
-        {
-            explore(program, completion, &format!("{command} {name}"), found);
-        }
+    let (_, listed) = text.split_once("\nCommands:\n").unwrap_or_default();
+    let lines = listed.lines().take_while(|line| !line.is_empty());
+    let shown = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    // The completion also offers values, which have no case of their own.
+    let hidden = offered.filter(|name| completion.contains(&case_of(&format!("{command} {name}"))));
+    let names: BTreeSet<&str> = shown.chain(hidden).collect();
+    for name in names
+        .into_iter()
+        .filter(|name| name.starts_with(|c: char| c.is_ascii_lowercase()) && *name != "help")
+    {
+        explore(program, completion, &format!("{command} {name}"), found);
     }
+}
+
+/// The line with which bash's completion begins the case of a command.
+fn case_of(command: &str) -> String {
+    format!(" {})\n", command.replace([' ', '-'], "__subcmd__"))
 }
 
 #[test]

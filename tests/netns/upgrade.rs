@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::load::{HOSTS, Load};
-use super::support::{Helper, Lab, SOON, WEFT, ensure, eventually, possible};
+use super::support::{Helper, Lab, SOON, WEFT, ensure, eventually, possible, run};
 
 /// The programs of earlier releases. Without any this one takes their place, which is a restart.
 pub(crate) fn released() -> Vec<String> {
@@ -100,8 +100,17 @@ fn objects_and_their_connections_outlast_an_upgrade() {
     if !possible() {
         return;
     }
+    for before in released() {
+        let has_objects = run(Command::new(&before).args(["service", "--help"])).code == Some(0);
+        if has_objects {
+            println!("from {before}");
+            upgrade_with_objects(before);
+        }
+    }
+}
+
+fn upgrade_with_objects(before: String) {
     let lab = Lab::bare("upgrade-objects", 4, 1);
-    let before = released().pop().unwrap();
     let script = |host: &str, program: &str, script: &str| {
         lab.ok(host, &["sh", "-ec", &script.replace("weft", program)])
     };
