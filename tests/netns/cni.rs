@@ -169,7 +169,7 @@ fn the_host_forwards_only_the_families_of_its_pods_and_still_heeds_its_routers()
     answer(call(&lab, "host1", "ADD", "four", &node));
     assert_eq!(settings(), "0 0 1 0 0\n");
     answer(call(&lab, "host1", "ADD", "both", &both));
-    assert_eq!(settings(), "1 1 2 0 0\n");
+    assert_eq!(settings(), "2 1 2 0 0\n");
 
     // Without such an address the host asks for no neighbour on behalf of a packet that it forwards.
     let link_local = || sh("ip -6 -o addr show dev weft scope link");

@@ -125,13 +125,13 @@ fn an_exposed_host_stays_exposed() {
         return;
     }
     let lab = Lab::up("exposed", 1, 1, &[]);
-    let forwards = ["sysctl", "-n", "net.ipv4.ip_forward"];
+    let forwards = ["sysctl", "-n", "net.ipv4.conf.weft.forwarding"];
     lab.ok("host1", &["sysctl", "-w", "net.ipv4.ip_forward=0"]);
     let exposed = lab.ok("host1", &["weft", "expose"]);
     let exposed = exposed.trim();
     eventually("packets are forwarded", SOON, || {
         let forwards = lab.ok("host1", &forwards);
-        ensure(forwards.trim() == "1", forwards)
+        ensure(forwards.trim() == "2", forwards)
     });
     lab.ok("host1", &["nft", "flush", "ruleset"]);
     lab.ok("host1", &["ip", "addr", "flush", "dev", "weft"]);

@@ -1,6 +1,8 @@
 //! The small nftables tables, each a function of a few inputs. Policies, services and gateways have their own modules.
 
+mod engine_bridges;
 pub mod expose;
+pub mod forwarding_guard;
 pub mod host_ports;
 pub mod interlock;
 pub mod resolver;

@@ -22,8 +22,7 @@
 pub(crate) mod changes;
 mod error;
 mod firewalld;
-pub mod ipv4;
-pub mod ipv6;
+pub mod ip_forwarding;
 mod nft;
 mod reverse_path;
 pub(crate) mod routers;

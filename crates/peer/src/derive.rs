@@ -330,6 +330,7 @@ impl Peer {
             exposed: (is_gateway || self.exposure.is_exposed()).then(|| Exposed {
                 bridge: self.config.bridge.clone(),
                 control_port: self.config.mesh.port,
+                addresses: self.exposure.cidrs(),
                 masqueraded: self.exposure.masqueraded(),
                 ports,
             }),
@@ -466,6 +467,7 @@ impl Peer {
                 self.containers.all()
             },
             gateways,
+            is_candidate: self.gateways.is_candidate(),
             is_exposed: self.exposure.is_exposed(),
             is_complete: self.derived.is_up_to_date(),
         }

@@ -262,6 +262,9 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
             ));
         }
     }
+    forward::ip_forwarding::disable().context(
+        "cannot disable the IP forwarding that weft has enabled: set this setting to 0 on the host, and reset again",
+    )?;
     reconcile::remove_tables()?;
     reconcile::remove_routing_rules(&links).await?;
     // The rules are identified by their table; the address was removed with the bridge.

@@ -31,7 +31,7 @@ const NAT_PRIORITY: i32 = 99;
 const AFTER_NAT: i32 = 110;
 const FILTER_PRIORITY: i32 = -11;
 
-/// What the table of gateways is built from. Without gateways there is no table.
+/// What the table of gateways is built from.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GatewayRules {
     /// The default network's bridge.
@@ -40,6 +40,8 @@ pub struct GatewayRules {
     pub gateways: Vec<Arc<Gateway>>,
     /// The containers of all hosts.
     pub containers: Vec<Arc<Container>>,
+    /// Whether the host may carry any gateway. It may be forwarding then, so it keeps the table while its uplinks are down.
+    pub is_candidate: bool,
     /// Whether the host has addresses of its own in the network.
     pub is_exposed: bool,
     /// As [`crate::PolicyRules::is_complete`].
@@ -52,9 +54,9 @@ pub struct GatewayRules {
 pub struct Builder;
 
 impl Builder {
-    /// The table for these inputs; none without gateways.
+    /// The table for these inputs; none on a host that has no part in any gateway.
     pub fn build(&mut self, rules: &GatewayRules) -> Option<Arc<Table>> {
-        (!rules.gateways.is_empty()).then(|| Arc::new(table(rules)))
+        (rules.is_candidate || !rules.gateways.is_empty()).then(|| Arc::new(table(rules)))
     }
 }
 

@@ -12,21 +12,24 @@
 //! status dnat`) keep their source address. The host's own traffic is still masqueraded: containers on other hosts
 //! could not reply to its addresses outside C.
 //!
-//! An exposed host routes between the bridge and the outside world. It must not connect the network to Docker's own
+//! An exposed host routes between the bridge and the outside world. It must not connect the network to the engines' own
 //! bridges, whose containers were never attached: only traffic to published ports passes.
 //!
 //! ```text
 //!   of a connection that is there, or to a published port     as other rules say
-//!   between the bridge and one of Docker's                    drop
+//!   between the bridge and one of an engine                   drop
 //!   between two subnets that both have the host as gateway    drop
 //! ```
 //!
 //! Containers are also blocked from the router's control port: without a password, anyone who reaches it is a peer.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use weft_api::Cidr;
 
+use super::engine_bridges;
+use super::forwarding_guard::ForwardingGuard;
 use super::host_ports::{self, HostPort};
 use crate::nft::Field::{Daddr, Dport, Iif, Iifname, Oifname, Saddr, SaddrType};
 use crate::nft::{Chain, Family, Hook, Ip, LOCAL, Rule, Table, TableId};
@@ -41,10 +44,21 @@ pub struct Exposed {
     pub bridge: String,
     /// The TCP port that is blocked for traffic from the bridge.
     pub control_port: u16,
+    /// The host's own addresses in the network. A host that only carries gateways or publishes ports has none.
+    pub addresses: BTreeSet<Cidr>,
     /// The subnets whose addresses are translated.
     pub masqueraded: Vec<Masqueraded>,
     /// The host's ports that lead to containers.
     pub ports: Vec<HostPort>,
+}
+
+impl Exposed {
+    /// Whether machines outside may route to containers through this host. An address that the host has only as the
+    /// gateway of its CNI containers does not ask for that.
+    fn admits_routed_clients(&self) -> bool {
+        let gateways = self.masqueraded.iter().filter(|subnet| subnet.is_gateway);
+        gateways.count() < self.addresses.len()
+    }
 }
 
 /// A subnet whose addresses are translated.
@@ -57,7 +71,8 @@ pub struct Masqueraded {
 }
 
 /// The table of an exposed host that has these links.
-pub fn table<'a>(exposed: &Exposed, links: impl IntoIterator<Item = &'a str>) -> Table {
+pub fn table(exposed: &Exposed, links: &[String], guard: &ForwardingGuard) -> Table {
+    let mut table = Table::new(TABLE);
     let bridge = exposed.bridge.as_str();
     let mut forward = vec![
         Rule::new().ct_established().accept(),
@@ -88,11 +103,7 @@ pub fn table<'a>(exposed: &Exposed, links: impl IntoIterator<Item = &'a str>) ->
             );
         }
     }
-    for docker in links.into_iter().filter(|link| is_docker_bridge(link)) {
-        for (from, to) in [(docker, bridge), (bridge, docker)] {
-            forward.push(Rule::new().eq(Iifname, from).eq(Oifname, to).drop());
-        }
-    }
+    forward.extend(engine_bridges::separate(&mut table, bridge, links));
     let control = Rule::new()
         .eq(Iifname, bridge)
         .tcp()
@@ -104,18 +115,12 @@ pub fn table<'a>(exposed: &Exposed, links: impl IntoIterator<Item = &'a str>) ->
         .into_iter()
         .chain(exposed.masqueraded.iter().flat_map(translate));
 
-    let mut table = Table::new(TABLE);
     table.add_chain("expose", Chain::nat(Hook::Postrouting, 100, translated));
     table.add_chain("input", Chain::filter(Hook::Input, -10, [control.drop()]));
     table.add_chain("forward", Chain::filter(Hook::Forward, -10, forward));
     host_ports::add_chains(&mut table, bridge, &exposed.ports);
+    guard.add_to(&mut table, bridge, exposed.admits_routed_clients());
     table
-}
-
-/// Whether a link is the bridge of one of Docker's own networks: `docker0`, or `br-` with the beginning of an id.
-fn is_docker_bridge(name: &str) -> bool {
-    let is_id = |id: &str| id.len() == 12 && id.bytes().all(|b| b.is_ascii_hexdigit());
-    name == "docker0" || name.strip_prefix("br-").is_some_and(is_id)
 }
 
 fn translate(masqueraded: &Masqueraded) -> Vec<Rule> {

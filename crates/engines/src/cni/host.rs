@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use weft_api::{Cidr, Client};
-use weft_linux::forward::{ipv4, ipv6};
+use weft_linux::forward::ip_forwarding;
 
 use super::config::Config;
 use super::failure::Failure;
@@ -37,8 +37,8 @@ pub(super) async fn become_gateway(
 /// Enables forwarding for the family of `gateway`, an address of the host, and for no other.
 pub(super) fn enable_forwarding(gateway: IpAddr) {
     let (family, enabled) = match gateway {
-        IpAddr::V4(_) => ("IPv4", ipv4::switch_on()),
-        IpAddr::V6(_) => ("IPv6", ipv6::switch_on()),
+        IpAddr::V4(_) => ("IPv4", ip_forwarding::enable_ipv4()),
+        IpAddr::V6(_) => ("IPv6", ip_forwarding::enable_ipv6()),
     };
     if let Err(error) = enabled {
         note(&format!(

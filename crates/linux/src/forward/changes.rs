@@ -1,4 +1,4 @@
-//! Cheap detection of changes to the host's packet filter.
+//! Cheap detection of changes to the host's packet filter, its links and its forwarding settings.
 //!
 //! nftables, and therefore iptables-nft, sends notifications. Legacy iptables does not, so its rule count and size are
 //! polled: two system calls every two seconds.
@@ -13,8 +13,9 @@ use nix::libc;
 use nix::sys::socket::SockProtocol;
 use tokio::time::sleep;
 use tracing::debug;
+use weft_desired::nft::Ip;
 
-use super::ipv4;
+use super::ip_forwarding::{self, ALL, EnabledBy, enabled_by};
 use super::xtables::{FAMILIES, Family};
 use crate::notices::Notices;
 
@@ -24,29 +25,39 @@ pub(crate) struct Changes {
     /// Silent where the kernel has no nftables.
     told: Notices,
     noted: Fingerprint,
+    /// The kernel's notices of links that come and go, and of changes to their forwarding.
+    netconf: Notices,
+    /// Only noted on an exposed host; no rule of another depends on it.
+    noted_routing: Option<Routing>,
 }
 
-/// What is compared: of each family, whether it sees bridged frames and the size of its legacy filter; and whether the
-/// host forwards IPv4.
-type Fingerprint = ([(bool, Option<(u32, u32)>); 2], bool);
+/// What is polled: of each family, whether it sees bridged frames, and the size of its legacy filter.
+type Fingerprint = [(bool, Option<(u32, u32)>); 2];
+
+/// The host's links, and who has enabled forwarding.
+#[derive(Debug, PartialEq, Eq)]
+struct Routing {
+    host: [EnabledBy; 2],
+    links: Vec<(EnabledBy, String)>,
+}
 
 impl Changes {
     /// Begins to listen.
     pub(crate) fn watch() -> Self {
-        let told = Notices::listen(SockProtocol::NetlinkNetFilter, NFTABLES_GROUP);
-        let told = told.inspect_err(|error| {
-            debug!(%error, "changes of nftables are detected late");
-        });
         Self {
-            told: told.unwrap_or_default(),
+            told: listen(SockProtocol::NetlinkNetFilter, NFTABLES_GROUP),
             noted: Fingerprint::default(),
+            netconf: listen(SockProtocol::NetlinkRoute, NETCONF_GROUPS),
+            noted_routing: None,
         }
     }
 
     /// Notes the present state, against which changes are detected from now on.
-    pub(crate) fn note(&mut self) {
+    pub(crate) fn note(&mut self, is_exposed: bool) {
         self.told.drain();
         self.noted = fingerprint();
+        self.netconf.drain();
+        self.noted_routing = is_exposed.then(Routing::read);
     }
 
     /// Waits for a change since then.
@@ -54,6 +65,12 @@ impl Changes {
         loop {
             tokio::select! {
                 () = self.told.next() => return,
+                () = self.netconf.next(), if self.noted_routing.is_some() => {
+                    self.netconf.drain();
+                    if self.noted_routing != Some(Routing::read()) {
+                        return;
+                    }
+                }
                 () = sleep(POLL_INTERVAL) => {}
             }
             if fingerprint() != self.noted {
@@ -63,13 +80,32 @@ impl Changes {
     }
 }
 
+impl Routing {
+    fn read() -> Self {
+        let links = ip_forwarding::links(Ip::V4).into_iter();
+        // An engine makes such a link for each container, which is no reason to read the packet filter again.
+        let links = links.filter(|link| !link.starts_with("veth"));
+        Self {
+            host: Ip::ALL.map(|ip| enabled_by(ip, ALL)),
+            links: links
+                .map(|link| (enabled_by(Ip::V4, &link), link))
+                .collect(),
+        }
+    }
+}
+
+fn listen(protocol: SockProtocol, groups: u32) -> Notices {
+    Notices::listen(protocol, groups)
+        .inspect_err(|error| debug!(%error, ?protocol, "changes on the host are detected late"))
+        .unwrap_or_default()
+}
+
 fn fingerprint() -> Fingerprint {
-    let filters = FAMILIES.map(|family| {
+    FAMILIES.map(|family| {
         let legacy = family.has_legacy_filter();
         let size = legacy.then(|| legacy_size(family)).flatten();
         (family.is_filtered(), size)
-    });
-    (filters, ipv4::is_on())
+    })
 }
 
 /// What the kernel tells of a legacy table (`struct ipt_getinfo`, the same for IPv6).
@@ -107,5 +143,7 @@ fn legacy_size(family: Family) -> Option<(u32, u32)> {
 const GET_INFO: libc::c_int = 64;
 /// The bit of `NFNLGRP_NFTABLES`, which is group 7.
 const NFTABLES_GROUP: u32 = 1 << 6;
+/// The bits of `RTNLGRP_IPV4_NETCONF` and `RTNLGRP_IPV6_NETCONF`, which are groups 24 and 25.
+const NETCONF_GROUPS: u32 = 0b11 << 23;
 /// How often the legacy filter and the kernel's settings are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -43,6 +43,9 @@ pub enum ForwardError {
         "containers have no way out by this host, which does not forward packets and cannot be told to ({0}): run `sysctl -w net.ipv4.ip_forward=1`"
     )]
     Switched(String),
+    /// The IP forwarding that weft has enabled cannot be disabled, so the rules that guard it stay.
+    #[error("IP forwarding cannot be disabled again ({0}): set that setting to 0 on the host")]
+    StillSwitched(String),
     /// An exposed host's rules are not there.
     #[error("traffic between containers and external networks may be blocked: {0}")]
     Exposed(String),

@@ -3,25 +3,28 @@
 //!
 //! Docker, firewalld and operators flush chains that they consider their own, so all is checked after every change.
 
-use std::fs;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::info;
-use weft_desired::nft::Table;
+use weft_desired::nft::{Ip, Table};
 use weft_desired::tables::{expose, router_advertisements};
 use weft_desired::{Exposed, HostFilter, HostPort, Subject, Versioned};
 
 use super::driver::{Outcome, Pace, Reconcile, trouble};
 use super::flows::Rewritten;
+use crate::Netlink;
 use crate::forward::changes::Changes;
-use crate::forward::{self, ForwardError, Forwarding, ipv4, routers};
+use crate::forward::ip_forwarding::{self, EnabledBy};
+use crate::forward::{self, ForwardError, Forwarding, routers};
 use crate::nftables::{self, Synced, TableWriter};
 
 /// The part for the host's packet filter.
 pub(super) struct Filter {
+    netlink: Netlink,
     changes: Changes,
     /// What the last run put in place.
     before: HostFilter,
@@ -43,7 +46,7 @@ impl Reconcile for Filter {
 
     async fn reconcile(&mut self, spec: &Versioned<HostFilter>) -> Outcome {
         // Before reading the rules, so that concurrent changes are detected.
-        self.changes.note();
+        self.changes.note(spec.exposed.is_some());
         let before = std::mem::replace(&mut self.before, HostFilter::clone(spec));
         for gone in before.bridges.difference(&spec.bridges) {
             forward::remove(gone);
@@ -51,13 +54,14 @@ impl Reconcile for Filter {
         for new in spec.bridges.difference(&before.bridges) {
             forward::remove_duplicates(new);
         }
-        if let (Some(gone), None) = (&before.exposed, &spec.exposed) {
-            forward::remove_exposed(&gone.bridge);
-        }
-        let mut exposing = Ok(Forwarding::NotFiltered);
-        if before.exposed.is_some() || spec.exposed.is_some() {
-            exposing = self.translate(spec.exposed.as_ref());
-        }
+        let exposing = match &spec.exposed {
+            Some(exposed) => self.expose(exposed).await,
+            // The table may also be left from an earlier run, or come from a saved rule set.
+            None if before.exposed.is_some() || nftables::exists(expose::TABLE) => {
+                self.hide(&spec.bridges)
+            }
+            None => Ok(Forwarding::NotFiltered),
+        };
         if exposing == Ok(Forwarding::NowAccepted) {
             self.rewritten.notify_one();
         }
@@ -65,7 +69,10 @@ impl Reconcile for Filter {
             self.before.exposed.clone_from(&before.exposed);
         }
 
-        let mut results = vec![enable_forwarding(spec.exposed.as_ref())];
+        let mut results = Vec::new();
+        if let (Some(exposed), Ok(_)) = (&spec.exposed, &exposing) {
+            results.push(enable_forwarding(exposed));
+        }
         if let Some(exposed) = spec.exposed.as_ref().or(before.exposed.as_ref()) {
             // Only behind the table's guard.
             let is_needed = exposing.is_ok()
@@ -109,8 +116,9 @@ impl Reconcile for Filter {
 }
 
 impl Filter {
-    pub(super) fn new(rewritten: Rewritten) -> Self {
+    pub(super) fn new(netlink: Netlink, rewritten: Rewritten) -> Self {
         Self {
+            netlink,
             rewritten,
             routes_loopback: false,
             changes: Changes::watch(),
@@ -120,25 +128,30 @@ impl Filter {
         }
     }
 
-    /// Writes or removes an exposed host's table.
-    fn translate(&mut self, exposed: Option<&Exposed>) -> Result<Forwarding, ForwardError> {
-        let table = exposed.map(|exposed| {
-            let links = fs::read_to_string("/proc/thread-self/net/dev").unwrap_or_default();
-            let names = links.lines().filter_map(|line| line.split_once(':'));
-            expose::table(exposed, names.map(|(name, _)| name.trim()))
-        });
-        match sync(&mut self.expose, table) {
-            // There is nothing to translate, and hardly ever a Docker bridge to keep apart.
-            Err(error)
-                if error.is_unsupported()
-                    && exposed.is_some_and(|it| it.masqueraded.is_empty()) =>
-            {
+    /// Writes an exposed host's table.
+    async fn expose(&mut self, exposed: &Exposed) -> Result<Forwarding, ForwardError> {
+        let guard = ip_forwarding::guard(&self.netlink, exposed)
+            .await
+            .map_err(|error| ForwardError::Exposed(error.to_string()))?;
+        let table = expose::table(exposed, &ip_forwarding::links(Ip::V4), &guard);
+        match sync(&mut self.expose, Some(table)) {
+            // There is nothing to translate, and hardly ever an engine's bridge to keep apart.
+            Err(error) if error.is_unsupported() && exposed.masqueraded.is_empty() => {
                 Ok(Forwarding::NotFiltered)
             }
             synced => {
                 synced.map_err(|error| ForwardError::Exposed(format!("cannot masquerade: {error}")))
             }
         }
+    }
+
+    /// Takes back what an exposed host needs. Forwarding ends before its guard goes.
+    fn hide(&mut self, bridges: &BTreeSet<String>) -> Result<Forwarding, ForwardError> {
+        for bridge in bridges {
+            forward::remove_exposed(bridge);
+        }
+        ip_forwarding::disable().map_err(|error| ForwardError::StillSwitched(error.to_string()))?;
+        sync(&mut self.expose, None).map_err(|error| ForwardError::Exposed(error.to_string()))
     }
 
     /// Lets the host reach its containers' published ports at 127.0.0.1. What somebody else has switched on stays.
@@ -148,7 +161,7 @@ impl Filter {
         is_needed: bool,
     ) -> Result<Forwarding, ForwardError> {
         if std::mem::replace(&mut self.routes_loopback, is_needed) || is_needed {
-            ipv4::route_loopback(bridge, is_needed).map_err(|error| {
+            ip_forwarding::route_loopback(bridge, is_needed).map_err(|error| {
                 ForwardError::Exposed(format!(
                     "published ports do not answer at 127.0.0.1: {error}"
                 ))
@@ -178,11 +191,14 @@ fn sync(writer: &mut TableWriter, table: Option<Table>) -> Result<Forwarding, nf
     Ok(Forwarding::NotFiltered)
 }
 
-/// Enables IP forwarding for masqueraded traffic.
-fn enable_forwarding(exposed: Option<&Exposed>) -> Result<Forwarding, ForwardError> {
-    let mut subnets = exposed.iter().flat_map(|exposed| &exposed.masqueraded);
-    if subnets.any(|subnet| subnet.cidr.addr().is_ipv4()) {
-        ipv4::switch_on().map_err(|error| ForwardError::Switched(error.to_string()))?;
+/// Enables IPv4 forwarding for masqueraded traffic, and extends it to new links if a gateway or CNI has enabled it.
+fn enable_forwarding(exposed: &Exposed) -> Result<Forwarding, ForwardError> {
+    let masquerades = exposed
+        .masqueraded
+        .iter()
+        .any(|subnet| subnet.cidr.addr().is_ipv4());
+    if masquerades || ip_forwarding::enabled_by(Ip::V4, &exposed.bridge) == EnabledBy::Weft {
+        ip_forwarding::enable_ipv4().map_err(|error| ForwardError::Switched(error.to_string()))?;
     }
     Ok(Forwarding::NotFiltered)
 }

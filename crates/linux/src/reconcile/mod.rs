@@ -226,7 +226,11 @@ impl Kernel {
             .start_part(Part::Ranges, |all| &all.ranges, Ranges)
             .await?;
         kernel
-            .start_part(Part::Filter, |all| &all.filter, |_| Filter::new(by_filter))
+            .start_part(
+                Part::Filter,
+                |all| &all.filter,
+                |context| Filter::new(context.netlink, by_filter),
+            )
             .await?;
         kernel
             .start_table(Part::Policies, |all| &all.policies)

@@ -9,10 +9,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use rtnetlink::packet_route::link::InfoKind;
 use tracing::debug;
+use weft_desired::nft::Ip;
 use weft_desired::tables::resolver::{REDIRECTED, redirected};
 
 use super::table::ResolverTable;
-use crate::forward::ipv4;
+use crate::forward::ip_forwarding::{ALL, EnabledBy, enabled_by};
 use crate::links::is_kind;
 use crate::{Netlink, NetlinkError};
 
@@ -31,8 +32,9 @@ impl Redirection {
     /// Redirects queries for those of these addresses that are on bridges to the resolver at `to`. Call this
     /// periodically, since addresses and settings may change.
     pub async fn keep(&mut self, netlink: &Netlink, to: Ipv4Addr, asked: &[SocketAddr]) {
+        let is_router = enabled_by(Ip::V4, ALL) == EnabledBy::Others;
         match at_bridges(netlink, asked).await {
-            Ok(asked) if ipv4::is_on() => self.0.sync(redirected(to, &asked)).await,
+            Ok(asked) if is_router => self.0.sync(redirected(to, &asked)).await,
             // Nothing would arrive there.
             Ok(_) => self.0.sync(None).await,
             Err(error) => {

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 use weft_desired::gateway::Gateway;
 use weft_desired::nft::Ip;
+use weft_desired::tables::expose;
 use weft_desired::{GatewayInstance, GatewayStatus, Report, Versioned};
 use weft_wire::resolution::announcement;
 
@@ -33,10 +34,10 @@ use super::driver::{Outcome, Pace, Reconcile, Reports};
 use super::flows::Rewritten;
 use crate::addresses::MAIN;
 use crate::bridge::allow_ipv6;
-use crate::forward::ipv4;
+use crate::forward::ip_forwarding;
 use crate::packet::PacketSender;
 use crate::routing_rules::{self, Rule};
-use crate::{Netlink, NetlinkError, link_local};
+use crate::{Netlink, NetlinkError, link_local, nftables};
 use neighbours::{Neighbours, Presence};
 use uplink::{HostRoutes, LIFETIME, Uplink};
 
@@ -242,9 +243,17 @@ impl Gateways {
             }
         }
         if gateway.ip() == Ip::V4 {
-            ipv4::switch_on().map_err(|error| {
-                format!("this host does not forward packets, and cannot be told to ({error}): run `sysctl -w net.ipv4.ip_forward=1`")
-            })?;
+            // Forwarding waits for its guard, which another part writes.
+            if !nftables::exists(expose::TABLE) {
+                // A flush of the firewall must not cost an open gateway its addresses.
+                if !gateway.addresses().all(|addr| seen.has_temporary(addr)) {
+                    return Ok(());
+                }
+            } else if let Err(error) = ip_forwarding::enable_ipv4() {
+                return Err(format!(
+                    "this host does not forward packets, and cannot be told to ({error}): run `sysctl -w net.ipv4.ip_forward=1`"
+                ));
+            }
         } else {
             allow_ipv6(&self.bridge);
         }

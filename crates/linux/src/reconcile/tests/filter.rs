@@ -27,6 +27,7 @@ fn exposed(cidr: &str) -> Exposed {
         ports: Vec::new(),
         bridge: BRIDGE.to_owned(),
         control_port: 6783,
+        addresses: [cidr.parse().unwrap()].into(),
         masqueraded: vec![Masqueraded {
             cidr: cidr.parse().unwrap(),
             is_gateway: false,
@@ -88,7 +89,7 @@ fn of_many_rules_that_were_added_in_vain_one_stays() {
 fn the_rules_of_an_exposed_host_come_back_and_go() {
     in_namespace(async |_, _| {
         bridged_frames_are_filtered();
-        sh("iptables-nft -P FORWARD DROP");
+        sh("iptables-nft -P FORWARD DROP; sysctl -w net.ipv4.ip_forward=0");
         let mut host = filtering_host().await;
         let hidden = sh("nft -s list ruleset");
         set(&mut host, Some(exposed("10.99.0.1/16"))).await;
@@ -96,7 +97,8 @@ fn the_rules_of_an_exposed_host_come_back_and_go() {
         assert!(!sh("nft list ruleset").contains("10.99"));
         assert!(sh("iptables-nft -S FORWARD").contains("FORWARD -o weft"));
         assert!(sh("nft list table inet weft_expose").contains("masquerade"));
-        assert_eq!(sh("sysctl -n net.ipv4.ip_forward"), "1\n");
+        let forwarding = "sysctl -n net.ipv4.ip_forward net.ipv4.conf.weft.forwarding";
+        assert_eq!(sh(forwarding), "0\n2\n");
         sh("nft delete table inet weft_expose");
         until("back", async || {
             sh("nft list ruleset").contains("masquerade")
@@ -104,6 +106,46 @@ fn the_rules_of_an_exposed_host_come_back_and_go() {
         .await;
         set(&mut host, None).await;
         assert_eq!(sh("nft -s list ruleset"), hidden);
+        assert_eq!(sh(forwarding), "0\n0\n");
+    });
+}
+
+#[test]
+fn forwarding_that_others_have_enabled_is_neither_guarded_nor_disabled() {
+    in_namespace(async |_, _| {
+        sh("sysctl -w net.ipv4.ip_forward=0; ip link add vm0 type bridge");
+        sh("sysctl -w net.ipv4.conf.vm0.forwarding=1");
+        let mut host = filtering_host().await;
+        set(&mut host, Some(exposed("10.32.0.9/12"))).await;
+        assert!(sh("nft list set inet weft_expose exempt_ip").contains("vm0"));
+
+        sh("ip link add late0 type bridge");
+        until("a new link forwards", async || {
+            sh("sysctl -n net.ipv4.conf.late0.forwarding") == "2\n"
+        })
+        .await;
+        set(&mut host, None).await;
+        let links = "sysctl -n net.ipv4.conf.vm0.forwarding net.ipv4.conf.late0.forwarding";
+        assert_eq!(sh(links), "1\n0\n");
+
+        set(&mut host, Some(exposed("10.32.0.9/12"))).await;
+        // As when Docker starts.
+        sh("sysctl -w net.ipv4.ip_forward=1");
+        until("the guard is gone", async || {
+            !sh("nft list ruleset").contains("chain guard")
+        })
+        .await;
+        set(&mut host, None).await;
+        assert_eq!(sh(links), "1\n1\n");
+    });
+}
+
+#[test]
+fn the_table_of_a_saved_rule_set_goes_from_a_host_that_is_not_exposed() {
+    in_namespace(async |_, _| {
+        sh("nft add table inet weft_expose");
+        let _host = filtering_host().await;
+        assert_eq!(sh("nft list ruleset"), "");
     });
 }
 

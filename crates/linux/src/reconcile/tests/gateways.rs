@@ -19,6 +19,8 @@ async fn set(host: &mut Host, is_active: bool) {
         probes: true,
         users: Vec::new(),
     };
+    // The table of the guard, without which no gateway is opened.
+    sh("nft add table inet weft_expose");
     let applied = host.apply(Part::Gateways, |all| all.gateways.set(vec![instance]));
     assert_eq!(applied.await, []);
 }
