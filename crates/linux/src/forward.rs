@@ -10,8 +10,9 @@
 //!   nftables                                   each chain at the forward hook that drops by policy
 //!                                              or by its last rule; of the family `bridge` in any case
 //! ```
-//! On an exposed host, traffic forwarded to and from the bridge is accepted too; the exceptions are in
-//! [`weft_desired::tables::expose`].
+//! On an exposed host, routed traffic is accepted too: what containers send, the replies to it, and connections to
+//! published ports. Those rules stand after the operator's, so that they only override the chain's default. The
+//! exceptions are in [`weft_desired::tables::expose`].
 //!
 //! An accept in one filter does not override a drop in another, so several rules may be needed. Docker, firewalld and
 //! operators flush chains they consider their own, so [`crate::reconcile`] checks the rules after every
@@ -24,6 +25,7 @@ mod error;
 mod firewalld;
 pub mod ip_forwarding;
 mod nft;
+mod placement;
 mod reverse_path;
 pub(crate) mod routers;
 mod xtables;
@@ -54,39 +56,34 @@ enum Pass {
     Across,
     /// What comes from the bridge.
     From,
-    /// What goes to the bridge.
+    /// All that goes to the bridge. Only chains of the family `bridge` get this rule. Release 0.2.0 put it into the
+    /// others too, where it admits every neighbour that has a route, so it is removed there.
     To,
+    /// What goes to the bridge as part of an established flow.
+    Replies,
+    /// What goes to the bridge because its destination was translated.
+    Translated,
 }
 
 impl Pass {
-    const ALL: [Self; 3] = [Self::Across, Self::From, Self::To];
-
-    /// What a rule asks for, in the words of a tool.
-    fn words(self, bridge: &str, from: &str, to: &str) -> Vec<String> {
-        let words = match self {
-            Self::Across => &[from, bridge, to, bridge][..],
-            Self::From => &[from, bridge],
-            Self::To => &[to, bridge],
-        };
-        words.iter().map(|word| (*word).to_owned()).collect()
-    }
+    const ALL: [Self; 5] = [
+        Self::Across,
+        Self::From,
+        Self::To,
+        Self::Replies,
+        Self::Translated,
+    ];
+    /// The rules that an exposed host needs.
+    const ROUTED: [Self; 3] = [Self::From, Self::Replies, Self::Translated];
 }
 
 /// Makes the host's packet filters accept frames that cross `bridge`, wherever a filter sees and may drop them. If the
-/// host `is_exposed` there, also accepts traffic forwarded to and from it.
+/// host `is_exposed` there, also accepts weft's own routed flows.
 ///
 /// # Errors
 /// [`ForwardError`]; whether frames pass depends on the host's other rules then.
 pub fn accept(bridge: &str, is_exposed: bool) -> Result<Forwarding, ForwardError> {
-    let is_seen = |pass: &Pass, family: &Family| match pass {
-        Pass::Across => family.is_filtered(),
-        Pass::From | Pass::To => is_exposed,
-    };
-    let passes = |families: &[Family]| {
-        let seen = |pass: &Pass| families.iter().any(|family| is_seen(pass, family));
-        Pass::ALL.into_iter().filter(seen).collect::<Vec<_>>()
-    };
-    let all = passes(&xtables::FAMILIES);
+    let all = passes(&xtables::FAMILIES, is_exposed);
     if all.is_empty() {
         return nft::accept(bridge, &all, &[]);
     }
@@ -97,7 +94,7 @@ pub fn accept(bridge: &str, is_exposed: bool) -> Result<Forwarding, ForwardError
     // If one filter fails, still update the others.
     let (mut found, mut legible) = (Ok(Forwarding::NotFiltered), Vec::new());
     for filter in filters {
-        let passes = passes(&[filter.family]);
+        let passes = passes(&[filter.family], is_exposed);
         if filter.is_in_use() && !passes.is_empty() {
             match filter.forward_rules() {
                 Ok(rules) => found = both(found, filter.accept(bridge, &passes, &rules)),
@@ -111,6 +108,18 @@ pub fn accept(bridge: &str, is_exposed: bool) -> Result<Forwarding, ForwardError
     both(nft::accept(bridge, &all, &legible), found)
 }
 
+/// The rules that a filter of these families needs.
+fn passes(families: &[Family], is_exposed: bool) -> Vec<Pass> {
+    let mut passes = Vec::new();
+    if families.iter().any(|family| family.is_filtered()) {
+        passes.push(Pass::Across);
+    }
+    if is_exposed {
+        passes.extend(Pass::ROUTED);
+    }
+    passes
+}
+
 /// Removes the rules of a bridge. Does nothing if there are none.
 pub fn remove(bridge: &str) {
     remove_passes(bridge, &Pass::ALL);
@@ -118,7 +127,10 @@ pub fn remove(bridge: &str) {
 
 /// Removes those of them that only an exposed host needs.
 pub(crate) fn remove_exposed(bridge: &str) {
-    remove_passes(bridge, &[Pass::From, Pass::To]);
+    remove_passes(
+        bridge,
+        &[Pass::From, Pass::To, Pass::Replies, Pass::Translated],
+    );
 }
 
 fn remove_passes(bridge: &str, passes: &[Pass]) {

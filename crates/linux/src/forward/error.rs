@@ -7,7 +7,7 @@ use thiserror::Error;
 pub enum ForwardError {
     /// The kernel shows frames to a filter, and there is no tool to let them pass.
     #[error(
-        "the host's packet filter sees frames between containers, and without `iptables` weft cannot have them accepted: install it with `apt-get install iptables`"
+        "the host's packet filter sees the traffic of containers, and without `iptables` weft cannot have it accepted: install it with `apt-get install iptables`"
     )]
     NoTool,
     /// The tool cannot be run, or refused.

@@ -1,18 +1,19 @@
 //! Native nftables filters, written by operators, firewalld, or Docker if so configured.
 //!
-//! A packet is dropped if any chain on the forward hook drops it, so our rules go at the top of every chain that drops
-//! by default.
+//! A packet is dropped if any chain on the forward hook drops it, so our rules go into every chain that drops by
+//! default: that for bridged frames at the top, and those for routed traffic after the operator's.
 //!
 //! Chains of the `bridge` family always see frames between ports. Not every kernel lets them match on a port's bridge,
 //! so their rules match weft's port names instead.
 
 use std::collections::BTreeSet;
 
-use weft_desired::nft::{Family, Field, Hook, Rule, Verdict};
+use weft_desired::nft::{Family, Field, Hook, Rule, Test, Verdict};
 
+use super::placement::{Role, place};
 use super::xtables::{self, Filter, Kind};
 use super::{COMMENT, ForwardError, Forwarding, Pass, firewalld};
-use crate::nftables::foreign::{Chain, ListedRule, Term, chains};
+use crate::nftables::foreign::{Chain, ListedRule, Position, Term, chains};
 pub(super) use crate::nftables::is_available as is_there;
 
 /// What is accepted in chains of the family `bridge`.
@@ -42,17 +43,98 @@ pub(super) fn accept(
             continue;
         }
         for pass in passes {
-            if rules
-                .iter()
-                .any(|rule| is_ours(rule, links(&chain, bridge), *pass))
-            {
-                found = found.max(Forwarding::Accepted);
-            } else {
-                found = found.max(insert(&chain, bridge, *pass)?);
-            }
+            found = found.max(keep(&chain, &rules, bridge, *pass)?);
+        }
+        if chain.family != Family::Bridge {
+            chain.delete(copies(&rules, bridge, Pass::To).map(|(_, rule)| rule.handle))?;
         }
     }
     Ok(found)
+}
+
+/// Keeps one of our rules in its place in a chain with these rules.
+fn keep(
+    chain: &Chain,
+    rules: &[ListedRule],
+    bridge: &str,
+    pass: Pass,
+) -> Result<Forwarding, ForwardError> {
+    let copies: Vec<_> = copies(rules, links(chain, bridge), pass).collect();
+    // firewalld rejects in the chains of its zones, so the top is all that stands for its trusted zone.
+    let is_first = pass == Pass::Across
+        || chain.family == Family::Bridge
+        || (pass == Pass::From && chain.table == firewalld::TABLE);
+    if is_first {
+        if !copies.is_empty() {
+            return Ok(Forwarding::Accepted);
+        }
+        return insert(chain, bridge, pass, Position::First);
+    }
+    let roles: Vec<Role> = rules.iter().map(|rule| role(chain, rule)).collect();
+    let place = place(&roles);
+    if matches!(copies[..], [(only, _)] if place.contains(&only)) {
+        return Ok(Forwarding::Accepted);
+    }
+    if pass != Pass::From && is_kept_by_iptables(chain, rules) {
+        return Err(ForwardError::NoTool);
+    }
+    let position = rules
+        .get(place.end)
+        .map_or(Position::Last, |next| Position::Before(next.handle));
+    let inserted = insert(chain, bridge, pass, position)?;
+    chain.delete(copies.iter().map(|(_, rule)| rule.handle))?;
+    Ok(inserted)
+}
+
+/// The copies of one of our rules, each with its position.
+fn copies<'a>(
+    rules: &'a [ListedRule],
+    links: &'a str,
+    pass: Pass,
+) -> impl Iterator<Item = (usize, &'a ListedRule)> {
+    rules
+        .iter()
+        .enumerate()
+        .filter(move |(_, rule)| is_ours(rule, links, pass))
+}
+
+/// Whether some iptables that weft cannot run keeps this chain. It would refuse the whole table from the moment that a
+/// rule has nftables' own match on tracked flows. iptables gives each rule a counter.
+fn is_kept_by_iptables(chain: &Chain, rules: &[ListedRule]) -> bool {
+    matches!(chain.family, Family::Ip | Family::Ip6)
+        && (&*chain.table, &*chain.name) == (xtables::TABLE, xtables::FORWARD)
+        && rules.iter().any(|rule| rule.terms.contains(&Term::Counter))
+        && xtables::all().is_empty()
+}
+
+/// The role of a rule in a chain; that of an unconditional jump follows from the chain that it leads to.
+fn role(chain: &Chain, rule: &ListedRule) -> Role {
+    let (Some(Term::Verdict(Verdict::Jump(name) | Verdict::Goto(name))), true) =
+        (rule.terms.last(), is_unconditional(rule))
+    else {
+        return own_role(rule);
+    };
+    let target = Chain {
+        name: name.clone(),
+        ..chain.clone()
+    };
+    match target.rules() {
+        // The operator may fill an empty chain at any moment.
+        Ok(rules) if !rules.is_empty() => Role::of_jump(rules.iter().map(own_role)),
+        Ok(_) | Err(_) => Role::Decides,
+    }
+}
+
+fn own_role(rule: &ListedRule) -> Role {
+    if rule.comment.as_deref() == Some(COMMENT) {
+        Role::Neutral
+    } else if drops_all(rule) {
+        Role::DropsAll
+    } else if matches!(rule.terms.last(), Some(Term::Log | Term::Counter)) {
+        Role::Logs
+    } else {
+        Role::Decides
+    }
 }
 
 /// Takes every such rule out.
@@ -93,7 +175,7 @@ pub(super) fn thin_out(bridge: &str) {
         for rule in &mut rules {
             rule.terms.retain(|term| *term != Term::Comment);
         }
-        for pass in Pass::ALL {
+        for pass in [Pass::Across, Pass::From, Pass::To] {
             let mut ours = matches(bridge, pass);
             ours.extend([Term::Counter, Term::Verdict(Verdict::Accept)]);
             let surplus = rules.iter().filter(|rule| rule.terms == ours).skip(1);
@@ -135,28 +217,17 @@ fn links<'a>(chain: &Chain, bridge: &'a str) -> &'a str {
     }
 }
 
-/// The interfaces that a rule matches.
-const fn fields(pass: Pass) -> &'static [Field] {
-    match pass {
-        Pass::Across => &[Field::Iifname, Field::Oifname],
-        Pass::From => &[Field::Iifname],
-        Pass::To => &[Field::Oifname],
-    }
-}
-
-/// Those matches as the kernel lists them.
+/// The matches of one of our rules, as the kernel lists them.
 fn matches(links: &str, pass: Pass) -> Vec<Term> {
-    let term = |field| {
-        if field == Field::Iifname {
-            Term::Iifname
-        } else {
-            Term::Oifname
-        }
-    };
-    fields(pass)
-        .iter()
-        .map(|field| term(*field)(links.to_owned()))
-        .collect()
+    let from = Term::Iifname(links.to_owned());
+    let to = Term::Oifname(links.to_owned());
+    match pass {
+        Pass::Across => vec![from, to],
+        Pass::From => vec![from],
+        Pass::To => vec![to],
+        Pass::Replies => vec![to, Term::CtState],
+        Pass::Translated => vec![to, Term::CtStatus],
+    }
 }
 
 fn is_ours(rule: &ListedRule, links: &str, pass: Pass) -> bool {
@@ -164,15 +235,30 @@ fn is_ours(rule: &ListedRule, links: &str, pass: Pass) -> bool {
         && rule.terms.split_last() == Some((&Term::Verdict(Verdict::Accept), &matches(links, pass)))
 }
 
-fn insert(chain: &Chain, bridge: &str, pass: Pass) -> Result<Forwarding, ForwardError> {
-    let links = links(chain, bridge);
-    let rule = fields(pass)
-        .iter()
-        .fold(Rule::new(), |rule, field| match links.strip_suffix('*') {
-            Some(prefix) => rule.starts_with(*field, prefix),
-            None => rule.eq(*field, links),
-        });
-    match chain.insert(&rule.accept(), COMMENT) {
+fn rule(links: &str, pass: Pass) -> Rule {
+    let is_ours = match links.strip_suffix('*') {
+        Some(prefix) => Test::StartsWith(prefix.to_owned()),
+        None => Test::Equal(links.into()),
+    };
+    let from = Rule::new().is(Field::Iifname, is_ours.clone());
+    let to = Rule::new().is(Field::Oifname, is_ours.clone());
+    let matched = match pass {
+        Pass::Across => from.is(Field::Oifname, is_ours),
+        Pass::From => from,
+        Pass::To => to,
+        Pass::Replies => to.ct_established(),
+        Pass::Translated => to.ct_dnat(),
+    };
+    matched.accept()
+}
+
+fn insert(
+    chain: &Chain,
+    bridge: &str,
+    pass: Pass,
+    position: Position,
+) -> Result<Forwarding, ForwardError> {
+    match chain.insert(&rule(links(chain, bridge), pass), position, COMMENT) {
         Ok(()) => Ok(Forwarding::NowAccepted),
         // It may let nobody else into its table.
         Err(refusal) if chain.table == firewalld::TABLE => {
@@ -186,17 +272,23 @@ fn insert(chain: &Chain, bridge: &str, pass: Pass) -> Result<Forwarding, Forward
     }
 }
 
-/// Whether a rule drops or rejects unconditionally. `nft` puts a match on the protocol before some kinds of `reject`.
+/// Whether a rule drops or rejects unconditionally.
 fn drops_all(rule: &ListedRule) -> bool {
+    matches!(
+        rule.terms.last(),
+        Some(Term::Reject | Term::Verdict(Verdict::Drop))
+    ) && is_unconditional(rule)
+}
+
+/// Whether every packet gets to a rule's last term. `nft` puts a match on the protocol before some kinds of `reject`.
+fn is_unconditional(rule: &ListedRule) -> bool {
     let Some((last, before)) = rule.terms.split_last() else {
         return false;
     };
-    let is_reject = *last == Term::Reject;
-    let is_harmless = |term: &Term| {
+    before.iter().all(|term| {
         matches!(term, Term::Counter | Term::Log | Term::Comment)
-            || (is_reject && *term == Term::Protocol)
-    };
-    (is_reject || *last == Term::Verdict(Verdict::Drop)) && before.iter().all(is_harmless)
+            || (*last == Term::Reject && *term == Term::Protocol)
+    })
 }
 
 #[cfg(test)]

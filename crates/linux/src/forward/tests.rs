@@ -90,6 +90,77 @@ fn both_kinds_of_iptables_get_the_rule_where_docker_wants_it() {
 }
 
 #[test]
+fn iptables_accepts_routed_traffic_after_the_operators_rules() {
+    const OURS: &str = "\
+-A FORWARD -i weft -m comment --comment weft -j ACCEPT
+-A FORWARD -o weft -m conntrack --ctstate RELATED,ESTABLISHED -m comment --comment weft -j ACCEPT
+-A FORWARD -o weft -m conntrack --ctstate DNAT -m comment --comment weft -j ACCEPT
+";
+    for tool in ["iptables-legacy", "iptables-nft"] {
+        in_namespace(async |_, _| {
+            // Docker's chain with the rules of release 0.2.0, and a last chain that logs and rejects.
+            sh(&format!(
+                "sysctl -q -w net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0
+                 {tool} -N DOCKER-USER; {tool} -A FORWARD -j DOCKER-USER
+                 {tool} -A DOCKER-USER -i weft -m comment --comment weft -j ACCEPT
+                 {tool} -A DOCKER-USER -o weft -m comment --comment weft -j ACCEPT
+                 {tool} -N rest; {tool} -A rest -j REJECT; {tool} -A FORWARD -m comment --comment 'the rest' -j rest"
+            ));
+            assert_eq!(accept("weft", true), Ok(Forwarding::NowAccepted), "{tool}");
+            assert_eq!(sh(&format!("{tool} -S DOCKER-USER")), "-N DOCKER-USER\n");
+            let rest = "-A FORWARD -m comment --comment \"the rest\" -j rest\n";
+            let listing = format!("{tool} -S FORWARD");
+            assert!(
+                sh(&listing).ends_with(&format!("DOCKER-USER\n{OURS}{rest}")),
+                "{}",
+                sh(&listing)
+            );
+
+            // The operator adds a rule behind ours, and later one that drops all before them.
+            for (added, end) in [
+                ("5 -s 192.0.2.9 -j DROP", format!("-j DROP\n{OURS}{rest}")),
+                (
+                    "2 -j DROP",
+                    format!("{OURS}-A FORWARD -j DROP\n-A FORWARD -s 192.0.2.9/32 -j DROP\n{rest}"),
+                ),
+            ] {
+                sh(&format!("{tool} -I FORWARD {added}"));
+                assert_eq!(accept("weft", true), Ok(Forwarding::NowAccepted), "{tool}");
+                assert_eq!(accept("weft", true), Ok(Forwarding::Accepted), "{tool}");
+                assert!(sh(&listing).ends_with(&end), "{}", sh(&listing));
+                assert_eq!(sh(&listing).matches("weft -j").count(), 3);
+            }
+            remove_exposed("weft");
+            assert!(!sh(&format!("{tool} -S")).contains("weft"));
+        });
+    }
+}
+
+#[test]
+fn nftables_accepts_routed_traffic_after_the_operators_rules() {
+    in_namespace(async |_, _| {
+        sh("sysctl -q -w net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0
+            nft 'table inet own { chain c { type filter hook forward priority 0; policy drop;
+                iifname weft accept comment weft; oifname weft accept comment weft
+                ip saddr 192.0.2.9 drop; log; }; }'");
+        assert_eq!(accept("weft", true), Ok(Forwarding::NowAccepted));
+        assert_eq!(accept("weft", true), Ok(Forwarding::Accepted));
+        let listed = sh("nft list chain inet own c");
+        let rules: Vec<&str> = listed.lines().map(str::trim).skip(3).take(5).collect();
+        let expected = [
+            "ip saddr 192.0.2.9 drop",
+            r#"iifname "weft" accept comment "weft""#,
+            r#"oifname "weft" ct state established,related accept comment "weft""#,
+            r#"oifname "weft" ct status dnat accept comment "weft""#,
+            "log",
+        ];
+        assert_eq!(rules, expected);
+        remove_exposed("weft");
+        assert!(!sh("nft list ruleset").contains("weft"));
+    });
+}
+
+#[test]
 fn rules_that_iptables_cannot_read_are_no_reason_to_add_ours_again() {
     in_namespace(async |_, _| {
         bridged_frames_are_filtered();

@@ -7,6 +7,7 @@ use std::process::Output;
 
 use weft_desired::nft::{self, TableId};
 
+use super::placement::{Role, place};
 use super::{COMMENT, ForwardError, Forwarding, Pass, printed, refused, run};
 use crate::nftables;
 
@@ -118,22 +119,85 @@ impl Filter {
         if forward.iter().all(|rule| rule == "-P FORWARD ACCEPT") {
             return Ok(Forwarding::NotFiltered);
         }
-        let leads_on = |rule: &String| rule == "-A FORWARD -j DOCKER-USER";
-        let chain = match forward.iter().any(leads_on) {
-            true => DOCKER_USER,
-            false => FORWARD,
-        };
+        let has_docker = forward
+            .iter()
+            .any(|rule| rule == "-A FORWARD -j DOCKER-USER");
         let mut found = Forwarding::Accepted;
-        for pass in passes {
-            let rule = rule(bridge, *pass);
-            // The chain itself may have rules that the tool cannot list.
-            if self.run(&["-C", chain], &rule)?.status.success() {
-                continue;
+        if passes.contains(&Pass::From) {
+            found = self.accept_routed(bridge, forward)?;
+            // The rules of release 0.2.0 come back with a saved rule set, so they are looked for every time.
+            if forward.contains(&listed(&rule(bridge, Pass::To))) {
+                self.delete_all(FORWARD, &rule(bridge, Pass::To));
             }
-            self.run_checked(&["-I", chain], &rule)?;
-            found = Forwarding::NowAccepted;
+            if has_docker {
+                self.delete_all(DOCKER_USER, &rule(bridge, Pass::From));
+                self.delete_all(DOCKER_USER, &rule(bridge, Pass::To));
+            }
+        }
+        if passes.contains(&Pass::Across) {
+            let chain = if has_docker { DOCKER_USER } else { FORWARD };
+            let rule = rule(bridge, Pass::Across);
+            // The chain itself may have rules that the tool cannot list.
+            if !self.run(&["-C", chain], &rule)?.status.success() {
+                self.run_checked(&["-I", chain], &rule)?;
+                found = Forwarding::NowAccepted;
+            }
         }
         Ok(found)
+    }
+
+    /// Puts the rules for routed traffic in their place in `FORWARD`, also when the operator has appended others.
+    fn accept_routed(&self, bridge: &str, forward: &[String]) -> Result<Forwarding, ForwardError> {
+        let mut table = Vec::new();
+        if forward.iter().any(|rule| jump_target(rule).is_some()) {
+            // Chains that cannot be listed count as the operator's decisions.
+            let listed = self.run_checked(&["-S"], &[]).unwrap_or_default();
+            table.extend(listed.lines().map(str::to_owned));
+        }
+        let mut found = Forwarding::Accepted;
+        let mut forward = forward.to_vec();
+        for pass in Pass::ROUTED {
+            if self.move_into_place(&rule(bridge, pass), &forward, &table)? {
+                found = Forwarding::NowAccepted;
+                forward = self.forward_rules()?;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Leaves one copy of a rule in `FORWARD`, in its place. Returns whether that took a change.
+    fn move_into_place(
+        &self,
+        rule: &[String],
+        forward: &[String],
+        table: &[String],
+    ) -> Result<bool, ForwardError> {
+        // The listing begins with the policy.
+        let forward = forward.get(1..).unwrap_or_default();
+        let roles: Vec<Role> = forward.iter().map(|rule| role(rule, table)).collect();
+        let place = place(&roles);
+        let line = listed(rule);
+        let copies: Vec<usize> = (0..forward.len())
+            .filter(|at| forward[*at] == line)
+            .collect();
+        if matches!(copies[..], [only] if place.contains(&only)) {
+            return Ok(false);
+        }
+        // `-D` takes the first copy, so an old one can serve until the new one is there only if it comes before it.
+        let earlier = copies.iter().filter(|at| **at < place.end).count();
+        if earlier == copies.len() {
+            self.run_checked(&["-I", FORWARD, &(place.end + 1).to_string()], rule)?;
+            for _ in copies {
+                self.run_checked(&["-D", FORWARD], rule)?;
+            }
+        } else {
+            self.delete_all(FORWARD, rule);
+            self.run_checked(
+                &["-I", FORWARD, &(place.end - earlier + 1).to_string()],
+                rule,
+            )?;
+        }
+        Ok(true)
     }
 
     /// Takes every such rule out.
@@ -143,10 +207,16 @@ impl Filter {
         }
         for chain in [FORWARD, DOCKER_USER] {
             for pass in passes {
-                let delete = || self.run(&["-D", chain], &rule(bridge, *pass));
-                while delete().is_ok_and(|deleted| deleted.status.success()) {}
+                self.delete_all(chain, &rule(bridge, *pass));
             }
         }
+    }
+
+    fn delete_all(&self, chain: &str, rule: &[String]) {
+        while self
+            .run(&["-D", chain], rule)
+            .is_ok_and(|deleted| deleted.status.success())
+        {}
     }
 
     /// The rules that we put in.
@@ -156,11 +226,7 @@ impl Filter {
             false => &[],
         };
         let lists = chains.iter().flat_map(|chain| self.list(chain));
-        let end = format!("--comment {COMMENT} -j ACCEPT");
-        lists
-            .flatten()
-            .filter(|rule| rule.ends_with(&end))
-            .collect()
+        lists.flatten().filter(|rule| is_ours(rule)).collect()
     }
 
     /// A chain's rules in command-line form, its policy first.
@@ -194,11 +260,72 @@ fn kind_of(tool: &str) -> Option<Kind> {
         .then_some(if nft { Kind::Nft } else { Kind::Legacy })
 }
 
+/// The arguments of one of our rules, in the order in which iptables lists them.
 fn rule(bridge: &str, pass: Pass) -> Vec<String> {
-    let mut words = pass.words(bridge, "-i", "-o");
-    let rest = ["-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"];
-    words.extend(rest.map(str::to_owned));
-    words
+    let matches = match pass {
+        Pass::Across => format!("-i {bridge} -o {bridge}"),
+        Pass::From => format!("-i {bridge}"),
+        Pass::To => format!("-o {bridge}"),
+        Pass::Replies => format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED"),
+        Pass::Translated => format!("-o {bridge} -m conntrack --ctstate DNAT"),
+    };
+    let rule = format!("{matches} -m comment --comment {COMMENT} -j ACCEPT");
+    rule.split(' ').map(str::to_owned).collect()
+}
+
+/// A rule of `FORWARD` as iptables lists it.
+fn listed(rule: &[String]) -> String {
+    format!("-A {FORWARD} {}", rule.join(" "))
+}
+
+fn is_ours(listed: &str) -> bool {
+    listed.ends_with(&format!("--comment {COMMENT} -j ACCEPT"))
+}
+
+/// The role of a listed rule. The chain that it may jump to is looked up in the listing of the whole `table`.
+fn role(listed: &str, table: &[String]) -> Role {
+    if is_ours(listed) {
+        return Role::Neutral;
+    }
+    match jump_target(listed) {
+        // The operator may fill Docker's chain at any moment.
+        Some(chain) if chain != DOCKER_USER && table.contains(&format!("-N {chain}")) => {
+            let start = format!("-A {chain} ");
+            let rules = table.iter().filter(|rule| rule.starts_with(&start));
+            Role::of_jump(rules.map(|rule| role(rule, &[])))
+        }
+        _ if matches!(unconditional_target(listed), Some("DROP" | "REJECT")) => Role::DropsAll,
+        _ if matches!(target(listed), Some("LOG" | "NFLOG")) => Role::Logs,
+        _ => Role::Decides,
+    }
+}
+
+/// The chain that a listed rule sends every packet to, if it does.
+fn jump_target(listed: &str) -> Option<&str> {
+    let built_in = ["ACCEPT", "DROP", "REJECT", "RETURN", "LOG", "NFLOG"];
+    unconditional_target(listed).filter(|target| !built_in.contains(target))
+}
+
+/// The target of a listed rule that has no match but a comment.
+fn unconditional_target(listed: &str) -> Option<&str> {
+    let (before, _) = listed.rsplit_once(" -j ")?;
+    // `-A CHAIN`, and then the matches.
+    let matches = before.splitn(3, ' ').nth(2).unwrap_or_default();
+    let is_comment = matches
+        .strip_prefix("-m comment --comment ")
+        .is_some_and(|text| {
+            !text.contains(' ')
+                || (text.starts_with('"') && text.ends_with('"') && text.matches('"').count() == 2)
+        });
+    if matches.is_empty() || is_comment {
+        target(listed)
+    } else {
+        None
+    }
+}
+
+fn target(listed: &str) -> Option<&str> {
+    listed.rsplit_once(" -j ")?.1.split(' ').next()
 }
 
 /// The table that filters.

@@ -25,6 +25,7 @@ pub(super) const HOOK_PRIORITY: u16 = 2;
 pub(super) const RULE_CHAIN: u16 = 2;
 pub(super) const RULE_HANDLE: u16 = 3;
 pub(super) const RULE_EXPRESSIONS: u16 = 4;
+const RULE_POSITION: u16 = 6;
 pub(super) const RULE_USERDATA: u16 = 7;
 /// A set's name has this number in the messages of elements too.
 pub(super) const SET_NAME: u16 = 2;
@@ -45,6 +46,15 @@ enum Phase {
     Switch,
     /// Deletes what nothing leads to any more.
     CleanUp,
+}
+
+/// Where a new rule goes in its chain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Position {
+    First,
+    /// Before the rule with this handle.
+    Before(u64),
+    Last,
 }
 
 /// What a request is about, to explain its refusal.
@@ -203,7 +213,7 @@ impl Batch {
                 }
                 Change::AddRules(name, rules) => {
                     for rule in *rules {
-                        self.add_rule(name, rule, APPEND, &fingerprint(rule))?;
+                        self.add_rule(name, rule, Position::Last, &fingerprint(rule))?;
                         self.end_group(phase(
                             new_chains.contains(name) && !hooked.contains(name),
                             Phase::Prepare,
@@ -225,12 +235,11 @@ impl Batch {
         Ok(())
     }
 
-    /// Adds a rule at the top of a chain, or with [`APPEND`] at its end.
     pub(super) fn add_rule(
         &mut self,
         chain: &Name,
         rule: &Rule,
-        flags: u16,
+        position: Position,
         userdata: &[u8],
     ) -> Result<(), Cause> {
         let compiled = compile(rule, self.family, self.next_set_id)?;
@@ -252,10 +261,18 @@ impl Batch {
             )));
         }
         let subject = Subject::Rule(chain.clone(), compiled.features);
+        let flags = if position == Position::Last {
+            APPEND
+        } else {
+            0
+        };
         self.request(libc::NFT_MSG_NEWRULE, CREATE | flags, subject, |out| {
             out.text(RULE_CHAIN, chain)
                 .encoded(RULE_EXPRESSIONS, &compiled.expressions)
                 .bytes(RULE_USERDATA, userdata);
+            if let Position::Before(handle) = position {
+                out.bytes(RULE_POSITION, &handle.to_be_bytes());
+            }
         });
         Ok(())
     }

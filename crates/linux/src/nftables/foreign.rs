@@ -4,6 +4,7 @@ use nix::errno::Errno;
 use nix::libc;
 use weft_desired::nft::{ChainType, Family, Hook, Name, Rule, Verdict};
 
+pub(crate) use super::batch::Position;
 use super::batch::{Batch, CHAIN_NAME, RULE_EXPRESSIONS, RULE_HANDLE, RULE_USERDATA, TABLE};
 use super::error::{Cause, Error, lacks_nftables};
 use super::listing::{base, drops, get};
@@ -43,6 +44,10 @@ pub(crate) enum Term {
     Oifname(String),
     /// A match on the network or transport protocol.
     Protocol,
+    /// A test of some bits of `ct state`.
+    CtState,
+    /// A test of some bits of `ct status`.
+    CtStatus,
     /// `fib saddr . iif oif missing`
     NoReversePath,
     /// A comment as iptables attaches it.
@@ -99,15 +104,20 @@ impl Chain {
         self.list(&[&self.table])
     }
 
-    /// Adds a rule at its top.
-    pub(crate) fn insert(&self, rule: &Rule, comment: &str) -> Result<(), Error> {
+    /// Adds a rule.
+    pub(crate) fn insert(
+        &self,
+        rule: &Rule,
+        position: Position,
+        comment: &str,
+    ) -> Result<(), Error> {
         let userdata = [
             &[COMMENT, comment.len() as u8 + 1],
             comment.as_bytes(),
             &[0],
         ]
         .concat();
-        self.change(|batch| batch.add_rule(&self.name, rule, 0, &userdata))
+        self.change(|batch| batch.add_rule(&self.name, rule, position, &userdata))
     }
 
     /// Deletes rules by their handles.
@@ -162,6 +172,9 @@ fn read_rule(rule: Attributes<'_>) -> ListedRule {
         .peekable();
     let mut terms = Vec::new();
     while let Some((name, data)) = expressions.next() {
+        if name == "ct" && expressions.next_if(|(name, _)| name == "bitwise").is_some() {
+            expressions.next_if(|(name, _)| name == "cmp");
+        }
         let equal = expressions
             .next_if(|(name, cmp)| name == "cmp" && cmp.number(2) == Some(libc::NFT_CMP_EQ as u32));
         terms.push(read_term(
@@ -200,6 +213,11 @@ fn read_term(name: &str, data: Attributes<'_>, equal: Option<&[u8]>) -> Term {
         {
             Term::NoReversePath
         }
+        ("ct", None) => match data.number(2).map(|key| key as i32) {
+            Some(libc::NFT_CT_STATE) => Term::CtState,
+            Some(libc::NFT_CT_STATUS) => Term::CtStatus,
+            _ => Term::Other,
+        },
         ("match", _) if data.text(1) == "comment" => Term::Comment,
         ("target", _) if data.text(1) == "REJECT" => Term::Reject,
         ("counter", _) => Term::Counter,
