@@ -40,7 +40,8 @@ impl Netlink {
         self.put_address((index, name), (addr, prefix), None).await
     }
 
-    /// Adds an address that expires unless it is renewed. The host does not choose such an IPv6 address by itself.
+    /// Adds an address that expires unless it is renewed. It brings no route to its subnet, and the host does not choose
+    /// such an IPv6 address by itself.
     ///
     /// # Errors
     /// If there is no such link, or the prefix is longer than the address.
@@ -72,8 +73,10 @@ impl Netlink {
         let mut request = self.handle().address().add(index, addr, prefix).replace();
         // Skip duplicate address detection: the ring guarantees uniqueness, and DAD would leave the address unusable
         // for a second.
-        let flags = addr.is_ipv6().then_some(AddressFlags::Nodad);
-        let attributes = flags.map(AddressAttribute::Flags).into_iter().chain(times);
+        let mut flags = AddressFlags::empty();
+        flags.set(AddressFlags::Nodad, addr.is_ipv6());
+        flags.set(AddressFlags::Noprefixroute, times.is_some());
+        let attributes = [AddressAttribute::Flags(flags)].into_iter().chain(times);
         request.message_mut().attributes.extend(attributes);
         let added = request.execute().await;
         added.to(|| format!("add the address {addr}/{prefix} to {name}"))
@@ -167,7 +170,9 @@ impl Netlink {
             let times =
                 attribute!(message.attributes, AddressAttribute::CacheInfo(times) => *times);
             let valid = times.map_or(u32::MAX, |times| times.ifa_valid);
+            let flags = attribute!(message.attributes, AddressAttribute::Flags(flags) => *flags);
             Some(HostAddress {
+                has_route: !flags.is_some_and(|flags| flags.contains(AddressFlags::Noprefixroute)),
                 index: message.header.index,
                 addr,
                 prefix,
@@ -329,6 +334,8 @@ pub(crate) struct HostAddress {
     pub(crate) index: u32,
     pub(crate) addr: IpAddr,
     pub(crate) prefix: u8,
+    /// Whether it brings a route to its subnet.
+    pub(crate) has_route: bool,
     /// Remaining lifetime; `None` if permanent.
     pub(crate) valid: Option<Duration>,
 }

@@ -247,7 +247,12 @@ pub async fn add_address(
     prefix: u8,
 ) -> Result<(), NetlinkError> {
     if addr.is_ipv4() {
-        return netlink.add_address(bridge, addr, prefix).await;
+        netlink.add_address(bridge, addr, prefix).await?;
+        // Only the first address of a subnet brings the route, and that of a gateway brings none.
+        return netlink
+            .add_subnet_route(bridge, addr, prefix)
+            .await
+            .map(drop);
     }
     allow_ipv6(bridge);
     netlink.add_address(bridge, addr, prefix).await?;

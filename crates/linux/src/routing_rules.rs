@@ -22,6 +22,8 @@ pub(crate) struct Rule {
     pub(crate) to: Option<Cidr>,
     pub(crate) iif: Option<String>,
     pub(crate) mark: Option<u32>,
+    /// The bits of the mark that count, unless all do.
+    pub(crate) mark_mask: Option<u32>,
     pub(crate) table: u32,
     /// Whether the table's default route is passed over.
     pub(crate) skips_default: bool,
@@ -62,6 +64,8 @@ impl Rule {
             to: attribute!(all, RuleAttribute::Destination(addr) => Cidr::of(*addr, message.header.dst_len)),
             iif: attribute!(all, RuleAttribute::Iifname(name) => name.clone()),
             mark: attribute!(all, RuleAttribute::FwMark(mark) => *mark),
+            mark_mask: attribute!(all, RuleAttribute::FwMask(mask) => *mask)
+                .filter(|mask| *mask != u32::MAX),
             table: attribute!(all, RuleAttribute::Table(table) => *table).unwrap_or(0),
             skips_default: all.contains(&RuleAttribute::SuppressPrefixLen(0)),
         }
@@ -85,6 +89,7 @@ impl Rule {
             self.to.map(|to| RuleAttribute::Destination(to.addr())),
             self.iif.map(RuleAttribute::Iifname),
             self.mark.map(RuleAttribute::FwMark),
+            self.mark_mask.map(RuleAttribute::FwMask),
             self.skips_default
                 .then_some(RuleAttribute::SuppressPrefixLen(0)),
         ];

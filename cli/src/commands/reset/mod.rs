@@ -266,7 +266,7 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
         "cannot disable the IP forwarding that weft has enabled: set this setting to 0 on the host, and reset again",
     )?;
     reconcile::remove_tables()?;
-    reconcile::remove_routing_rules(&links).await?;
+    reconcile::remove_routing_rules(&links, bridge).await?;
     // The rules are identified by their table; the address was removed with the bridge.
     remove_dns_address(&links, bridge, Ipv4Addr::UNSPECIFIED).await?;
     forward::remove(bridge);

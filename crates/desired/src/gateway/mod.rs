@@ -10,9 +10,11 @@
 //!
 //! Nothing here does I/O or reads a clock. Start with [`Gateway`], then [`Builder`].
 
+mod marks;
 mod object;
 pub mod replies;
 mod table;
 
+pub use marks::TO_CONTAINERS;
 pub use object::{Gateway, GatewayError, Rank, check, rank};
 pub use table::{Builder, GatewayRules, TABLE};

@@ -9,7 +9,7 @@ use weft_api::service::Publication;
 use weft_api::{Cidr, gateway as api};
 use weft_wire::PeerName;
 
-use crate::nft::Ip;
+use crate::nft::{Ip, Name, versioned};
 use crate::policy::Container;
 
 /// A host's rank among the candidates for a gateway; the lowest carries it.
@@ -115,6 +115,11 @@ impl Gateway {
     /// A host's rank among the candidates; none if it is not one.
     pub fn rank(&self, peer: PeerName, nickname: &str) -> Option<Rank> {
         rank(&self.spec.hosts, peer, nickname)
+    }
+
+    /// The name of the nftables set that holds its [`Self::users`].
+    pub(super) fn users_set(&self) -> Name {
+        versioned(&format!("users_{}", self.spec.name), self.ip())
     }
 
     /// The addresses from which these containers use it.

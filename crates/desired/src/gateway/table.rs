@@ -17,10 +17,10 @@ use std::sync::Arc;
 
 use weft_api::Cidr;
 
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, marks};
 use crate::nft::Field::{Daddr, Iifname, L4proto, Oifname, Saddr};
 use crate::nft::protocol::{ICMP, ICMPV6};
-use crate::nft::{Chain, Family, Hook, Ip, Name, Rule, Set, Table, TableId, Type};
+use crate::nft::{Chain, Family, Hook, Ip, Rule, Set, Table, TableId, Type};
 use crate::policy::Container;
 
 /// The table of gateways.
@@ -75,7 +75,7 @@ fn table(rules: &GatewayRules) -> Table {
         .filter(|one| !one.spec().to.is_empty())
     {
         let ip = gateway.ip();
-        let set: Name = format!("users_{}_{}", gateway.spec().name, ip.name()).into();
+        let set = gateway.users_set();
         let users = gateway.users(&rules.containers);
         table.add_set(set.clone(), Set::new([Type::Addr(ip)]).with_keys(users));
         if ip == Ip::V4 {
@@ -115,6 +115,7 @@ fn table(rules: &GatewayRules) -> Table {
     table.add_chain("hide", Chain::filter(Hook::Postrouting, AFTER_NAT, hide));
     table.add_chain("pass", Chain::filter(Hook::Forward, FILTER_PRIORITY, pass));
     table.add_chain("arrive", arrive(rules.gateways.iter().map(AsRef::as_ref)));
+    marks::add_chains(&mut table, &rules.bridge, &rules.gateways);
     table
 }
 

@@ -102,6 +102,10 @@ pub enum Field {
     CtDirection,
     /// `ct original ip daddr` or `ct original ip6 daddr`
     OriginalDaddr(Ip),
+    /// `ct original ip saddr` or `ct original ip6 saddr`
+    OriginalSaddr(Ip),
+    /// `ct reply ip daddr` or `ct reply ip6 daddr`: the flow's source after translation.
+    ReplyDaddr(Ip),
     /// `ct original proto-dst`
     OriginalDport,
     /// `meta mark`; it can be set.
@@ -130,7 +134,11 @@ impl Field {
             Self::EtherType => Type::EtherType,
             Self::VlanTag | Self::IpFragOff | Self::Ip6FragOff => Type::Bytes(2),
             Self::ArpSaddrIp => Type::Addr(Ip::V4),
-            Self::Saddr(ip) | Self::Daddr(ip) | Self::OriginalDaddr(ip) => Type::Addr(ip),
+            Self::Saddr(ip)
+            | Self::Daddr(ip)
+            | Self::OriginalDaddr(ip)
+            | Self::OriginalSaddr(ip)
+            | Self::ReplyDaddr(ip) => Type::Addr(ip),
             Self::Sport | Self::Dport | Self::OriginalDport => Type::Port,
             Self::TcpFlags | Self::CtDirection => Type::Bytes(1),
             Self::IcmpType => Type::IcmpType,
@@ -249,6 +257,10 @@ pub enum Step {
         counts: bool,
     },
     Assign(Field, Source),
+    MarkBits {
+        mask: u32,
+        value: u32,
+    },
     Vmap(Field, Map),
     Counter,
     Notrack,
@@ -422,6 +434,11 @@ impl Rule {
         self.masked_ne(Field::CtState, 0x01, 0)
     }
 
+    /// `ct direction original`
+    pub fn ct_original(self) -> Self {
+        self.eq(Field::CtDirection, 0_u8)
+    }
+
     /// `ct direction reply`
     pub fn ct_reply(self) -> Self {
         self.eq(Field::CtDirection, 1_u8)
@@ -462,6 +479,22 @@ impl Rule {
     /// `field set source`, for [`Field::Priority`] and [`Field::Mark`].
     pub fn set(self, field: Field, source: impl Into<Source>) -> Self {
         self.step(Step::Assign(field, source.into()))
+    }
+
+    /// `meta mark set meta mark | bits`
+    pub fn set_mark_bits(self, bits: u32) -> Self {
+        self.step(Step::MarkBits {
+            mask: bits,
+            value: bits,
+        })
+    }
+
+    /// `meta mark set meta mark & ~bits`
+    pub fn clear_mark_bits(self, bits: u32) -> Self {
+        self.step(Step::MarkBits {
+            mask: bits,
+            value: 0,
+        })
     }
 
     /// `field vmap map`

@@ -26,6 +26,7 @@ use weft_api::Cidr;
 use weft_api::service::{Port, Protocol};
 
 use crate::changed::changed;
+use crate::gateway::TO_CONTAINERS;
 use crate::nft::{
     Chain, Family, Field, Hook, Ip, LOCAL, Map, Name, Rule, Set, Source, Table, TableId, Type,
     Verdict, versioned,
@@ -223,7 +224,8 @@ fn publish(
         };
         for port in &ports {
             let new = to(of(port).eq(Field::Dport, port.port), Field::Daddr);
-            arrive.push(new.eq(Field::DaddrType, LOCAL).goto(name.clone()));
+            let new = new.eq(Field::DaddrType, LOCAL);
+            arrive.push(new.set_mark_bits(TO_CONTAINERS).goto(name.clone()));
             let translated = to(
                 of(port)
                     .ip(ip)

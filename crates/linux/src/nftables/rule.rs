@@ -29,8 +29,12 @@ pub(super) const FIB_IIF: u32 = 1 << 3;
 const FIB_PRESENT: u32 = 1 << 5;
 const FIB_RESULT_OIF: u32 = 1;
 const FIB_RESULT_ADDRTYPE: u32 = 3;
+const CT_SRC_IP: u32 = 19;
 const CT_DST_IP: u32 = 20;
+const CT_SRC_IP6: u32 = 21;
 const CT_DST_IP6: u32 = 22;
+const CT_ORIGINAL: u8 = 0;
+const CT_REPLY: u8 = 1;
 const NAT_RANGE_PROTO_SPECIFIED: u32 = 2;
 
 /// A rule as the kernel takes it.
@@ -123,6 +127,11 @@ impl Compiled {
                 } else {
                     return Err(Cause::Invalid(format!("{field:?} cannot be set")));
                 }
+            }
+            Step::MarkBits { mask, value } => {
+                self.load(&[Field::Mark]);
+                self.bitwise(&(!mask).to_ne_bytes(), &value.to_ne_bytes());
+                self.numbers("meta", &[(2, libc::NFT_META_MARK as u32), (3, REGISTER)]);
             }
             Step::Vmap(field, map) => self.map(*field, map, Type::Verdict, VERDICT_REGISTER),
             Step::Counter => self.numbers("counter", &[]),
@@ -290,9 +299,15 @@ impl Compiled {
             Field::CtState => keyed("ct", libc::NFT_CT_STATE),
             Field::CtStatus => keyed("ct", libc::NFT_CT_STATUS),
             Field::CtDirection => keyed("ct", libc::NFT_CT_DIRECTION),
-            Field::OriginalDaddr(Ip::V4) => return self.original(register, CT_DST_IP),
-            Field::OriginalDaddr(Ip::V6) => return self.original(register, CT_DST_IP6),
-            Field::OriginalDport => return self.original(register, libc::NFT_CT_PROTO_DST as u32),
+            Field::OriginalSaddr(Ip::V4) => return self.tuple(register, CT_ORIGINAL, CT_SRC_IP),
+            Field::OriginalSaddr(Ip::V6) => return self.tuple(register, CT_ORIGINAL, CT_SRC_IP6),
+            Field::OriginalDaddr(Ip::V4) => return self.tuple(register, CT_ORIGINAL, CT_DST_IP),
+            Field::OriginalDaddr(Ip::V6) => return self.tuple(register, CT_ORIGINAL, CT_DST_IP6),
+            Field::ReplyDaddr(Ip::V4) => return self.tuple(register, CT_REPLY, CT_DST_IP),
+            Field::ReplyDaddr(Ip::V6) => return self.tuple(register, CT_REPLY, CT_DST_IP6),
+            Field::OriginalDport => {
+                return self.tuple(register, CT_ORIGINAL, libc::NFT_CT_PROTO_DST as u32);
+            }
             Field::Mark => keyed("meta", libc::NFT_META_MARK),
             Field::SaddrType => fib(FIB_RESULT_ADDRTYPE, FIB_SADDR),
             Field::DaddrType => fib(FIB_RESULT_ADDRTYPE, FIB_DADDR),
@@ -315,10 +330,12 @@ impl Compiled {
         self.numbers(name, &attributes);
     }
 
-    /// Loads a part of what the packet's connection began with.
-    fn original(&mut self, register: u32, key: u32) {
+    /// Loads an address or a port of the packet's connection, as its packets of one direction have it.
+    fn tuple(&mut self, register: u32, direction: u8, key: u32) {
         self.expression("ct", |out| {
-            out.number(1, register).number(2, key).bytes(3, &[0]);
+            out.number(1, register)
+                .number(2, key)
+                .bytes(3, &[direction]);
         });
     }
 
@@ -436,12 +453,17 @@ impl Compiled {
     }
 
     fn mask(&mut self, mask: &[u8]) {
+        self.bitwise(mask, &vec![0; mask.len()]);
+    }
+
+    /// Replaces the value in [`REGISTER`] by `value & mask ^ xor`.
+    fn bitwise(&mut self, mask: &[u8], xor: &[u8]) {
         self.expression("bitwise", |out| {
             out.number(1, REGISTER)
                 .number(2, REGISTER)
                 .number(3, mask.len() as u32);
             write_value(out, 4, mask);
-            write_value(out, 5, &vec![0; mask.len()]);
+            write_value(out, 5, xor);
         });
     }
 

@@ -401,12 +401,12 @@ pub fn remove_tables() -> Result<(), nftables::Error> {
     TABLES.into_iter().try_for_each(nftables::delete_table)
 }
 
-/// Removes the routing rules that the driver makes on the host.
+/// Removes the routes and routing rules that the driver makes on the host.
 ///
 /// # Errors
 /// The kernel refuses.
-pub async fn remove_routing_rules(netlink: &Netlink) -> Result<(), NetlinkError> {
-    gateways::steer(netlink, BTreeSet::new()).await
+pub async fn remove_routing_rules(netlink: &Netlink, bridge: &str) -> Result<(), NetlinkError> {
+    gateways::steer(netlink, bridge, &BTreeSet::new(), BTreeSet::new()).await
 }
 
 /// Makes a value the next version for other parts, unless it is the same as the last.

@@ -1,6 +1,7 @@
 //! What is wrong on this host, in words.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use tracing::warn;
 use weft_api::ContainerId;
@@ -202,6 +203,7 @@ impl Peer {
             warnings.extend(troubles.map(|trouble| trouble.why.clone()));
         }
         warnings.dedup();
+        warnings.extend(self.hosts_in_exposed_subnets(now));
         warnings.extend(self.policy_trouble());
         warnings.extend(self.objects.warnings(mesh));
         warnings.extend(
@@ -254,6 +256,28 @@ impl Peer {
         );
         warnings.extend(self.mesh_warnings(now));
         warnings
+    }
+
+    /// Warnings about other hosts whose own addresses this host routes to containers, because it is attached.
+    fn hosts_in_exposed_subnets(&self, now: Now) -> Vec<String> {
+        let exposed = self.exposure.cidrs();
+        if exposed.is_empty() {
+            return Vec::new();
+        }
+        let mut warnings = BTreeSet::new();
+        for connection in self.connections(now) {
+            let Ok(address) = connection.address.parse::<SocketAddr>() else {
+                continue;
+            };
+            let addr = address.ip().to_canonical();
+            if let Some(own) = exposed.iter().find(|own| own.contains(addr)) {
+                warnings.insert(format!(
+                    "the host at {addr} is inside {}, which this host routes to containers because it is attached: run `weft detach --host`, or give all hosts another --ipalloc-range",
+                    own.subnet()
+                ));
+            }
+        }
+        warnings.into_iter().take(MAX_NAMED).collect()
     }
 
     /// Warnings about peers whose settings or addresses do not fit this one's.

@@ -10,6 +10,7 @@
 //! Invariant: these addresses expire after [`LIFETIME`], and each check renews them. A host whose router died thus
 //! releases them by itself, leaving the host that takes over as their only holder.
 
+mod inner_routes;
 mod neighbours;
 mod route;
 mod uplink;
@@ -23,6 +24,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::{debug, warn};
+use weft_api::Cidr;
 use weft_desired::gateway::Gateway;
 use weft_desired::nft::Ip;
 use weft_desired::tables::expose;
@@ -53,7 +55,7 @@ pub(super) struct Gateways {
     sender: Option<PacketSender>,
     temporary: BTreeSet<TemporaryAddress>,
     neighbours: Neighbours,
-    /// Whether the host may have routing rules of ours.
+    /// Whether the host may have routes and routing rules of ours.
     is_steered: bool,
     rewritten: Rewritten,
     /// What could not be opened and why, and until when it is left to other hosts.
@@ -119,6 +121,7 @@ impl Gateways {
         let mut found = BTreeMap::new();
         let mut temporary = BTreeSet::new();
         let (mut families, mut rules) = (BTreeMap::new(), BTreeSet::new());
+        let mut inner_addresses = BTreeSet::new();
         self.neighbours.begin_round();
         for instance in instances {
             let (gateway, name) = (&instance.gateway, &instance.gateway.spec().name);
@@ -129,6 +132,12 @@ impl Gateways {
                 ),
             };
             let has_address = gateway.addresses().all(|addr| seen.has_temporary(addr));
+            // A new run may not have decided yet whether it carries the gateway, whose connections go on meanwhile.
+            inner_addresses.extend(
+                gateway
+                    .inner()
+                    .filter(|inner| seen.has_temporary(inner.addr())),
+            );
             let mut done = seen.uplink(gateway, &mut self.neighbours).await;
             if let (Ok(uplink), true) = (&done, instance.is_active) {
                 rules.extend(self.detours(instance, uplink));
@@ -142,6 +151,8 @@ impl Gateways {
                         ),
                     );
                     done = Err(why);
+                } else {
+                    inner_addresses.extend(gateway.inner());
                 }
             } else if let Some((until, failed, why)) = self.failed.get(name) {
                 let is_explained = !instance.probes && why.starts_with(GatewayStatus::IN_USE);
@@ -164,10 +175,10 @@ impl Gateways {
                 },
             );
         }
-        if self.is_steered || !rules.is_empty() {
-            let is_steered = !rules.is_empty();
+        let is_steered = !rules.is_empty() || !inner_addresses.is_empty();
+        if self.is_steered || is_steered {
             self.is_steered = true;
-            steer(&self.netlink, rules).await?;
+            steer(&self.netlink, &self.bridge, &inner_addresses, rules).await?;
             self.is_steered = is_steered;
         }
         for gone in self.temporary.difference(&temporary) {
@@ -269,11 +280,17 @@ impl Gateways {
         });
         for address in [inner, outer].into_iter().flatten() {
             let (link, addr, prefix) = &address;
+            let is_new = !self.temporary.contains(&address);
+            // Release 0.2.0 has left it with a route in the main table, which a renewal does not take away. That route
+            // serves until the round after the first, when the others are in place.
+            if !is_new && seen.has_routed(*addr, *prefix) {
+                let deleted = self.netlink.del_address(link, *addr, *prefix).await;
+                deleted.map_err(|error| error.to_string())?;
+            }
             let given = self
                 .netlink
                 .add_temporary_address(link, *addr, *prefix, LIFETIME);
             given.await.map_err(|error| error.to_string())?;
-            let is_new = !self.temporary.contains(&address);
             if is_new || instance.announces {
                 if let Err(error) = self.announce(link, *addr).await {
                     warn!(%addr, link, %error, "a gateway's address is not announced to the LAN");
@@ -300,12 +317,18 @@ impl Gateways {
     }
 }
 
-/// Replaces the host's routing rules for detours.
-pub(super) async fn steer(netlink: &Netlink, rules: BTreeSet<Rule>) -> Result<(), NetlinkError> {
-    routing_rules::replace(netlink, DETOUR_PRIORITY..=DETOUR_PRIORITY + 1, rules).await
+/// Replaces the host's routes from these inner addresses, and its routing rules for detours.
+pub(super) async fn steer(
+    netlink: &Netlink,
+    bridge: &str,
+    inner_addresses: &BTreeSet<Cidr>,
+    detours: BTreeSet<Rule>,
+) -> Result<(), NetlinkError> {
+    inner_routes::replace(netlink, bridge, inner_addresses).await?;
+    routing_rules::replace(netlink, DETOUR_PRIORITY..=DETOUR_PRIORITY + 1, detours).await
 }
 
-/// The priority of the first of those rules: after that of the resolver.
+/// The priority of the first rule for detours: after that of the resolver.
 const DETOUR_PRIORITY: u32 = 6784;
 /// How often addresses are renewed and uplinks checked.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteType,
 };
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use weft_desired::gateway::TO_CONTAINERS;
 
 use crate::Netlink;
 use crate::addresses::{link_of, table_of};
@@ -69,7 +70,13 @@ async fn ask(
     question
         .attributes
         .extend(from.map(|from| RouteAttribute::Source(from.into())));
-    question.attributes.extend(link.map(RouteAttribute::Iif));
+    if let Some(link) = link {
+        // What comes from the bridge is marked, and passes a strict reverse path filter only so.
+        question.attributes.extend([
+            RouteAttribute::Iif(link),
+            RouteAttribute::Mark(TO_CONTAINERS),
+        ]);
+    }
     let answer = netlink
         .request(RouteNetlinkMessage::GetRoute(question), 0)
         .await;

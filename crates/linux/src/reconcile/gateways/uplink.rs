@@ -86,6 +86,16 @@ impl HostRoutes {
             .any(|has| has.addr == addr && is_temporary(has))
     }
 
+    /// Whether the host has such an IPv4 address together with a route to its subnet.
+    pub(super) fn has_routed(&self, addr: IpAddr, prefix: u8) -> bool {
+        addr.is_ipv4()
+            && prefix < 32
+            && self
+                .addresses
+                .iter()
+                .any(|has| has.addr == addr && has.has_route && is_temporary(has))
+    }
+
     /// How a gateway's packets leave, or why they cannot, with what to do.
     pub(super) async fn uplink(
         &self,

@@ -79,6 +79,32 @@ fn addresses_are_there_while_the_gateway_is_carried() {
 }
 
 #[test]
+fn the_route_to_containers_leaves_the_main_table_and_outlasts_a_restart() {
+    in_namespace(async |_, _| {
+        let mut host = Host::start().await;
+        // The gateway's addresses as release 0.2.0 has left them.
+        sh("ip link add eth0 up type veth peer name far; ip link set far up; ip address add 192.0.2.1/24 dev eth0
+            ip route add default dev eth0
+            ip address add 10.32.0.9/12 dev weft valid_lft 8 preferred_lft 0
+            ip address add 192.0.2.7/32 dev eth0 valid_lft 8 preferred_lft 0");
+        set(&mut host, true).await;
+        until("the host keeps its own route", async || {
+            sh("ip route get 10.33.0.5").contains("eth0")
+        })
+        .await;
+        let marked = "ip route get 10.33.0.5 mark 0x8000000";
+        until("marked packets reach containers", async || {
+            sh(marked).contains("weft table 6784")
+        })
+        .await;
+
+        drop(host);
+        set(&mut Host::start().await, false).await;
+        assert!(sh(marked).contains("weft table 6784"));
+    });
+}
+
+#[test]
 fn an_address_of_the_host_itself_is_left_alone() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;

@@ -1,0 +1,88 @@
+//! The routes by which a host reaches containers from the inner addresses of its gateways.
+//!
+//! They have their own table, so the host keeps its way to other machines with addresses in the containers' subnet:
+//!
+//! ```text
+//!   marked by the table of gateways     to the bridge
+//!   from an inner address               to the bridge: the reverse path filter asks this for ARP
+//!   else                                the host's own routes
+//!   if it has none                      to the bridge: the kernel needs a route before it makes a packet to mark
+//! ```
+
+use std::collections::BTreeSet;
+
+use rtnetlink::packet_route::link::InetDevConf;
+use weft_api::Cidr;
+use weft_desired::gateway::TO_CONTAINERS;
+
+use crate::addresses::{Route, destination_of, table_of};
+use crate::routing_rules::{self, Rule};
+use crate::{Netlink, NetlinkError};
+
+/// Replaces the routes and rules by those for these inner addresses.
+pub(super) async fn replace(
+    netlink: &Netlink,
+    bridge: &str,
+    addresses: &BTreeSet<Cidr>,
+) -> Result<(), NetlinkError> {
+    let mut missing: BTreeSet<_> = addresses
+        .iter()
+        .map(|inner| (inner.subnet().addr(), inner.prefix()))
+        .collect();
+    for is_ipv4 in [true, false] {
+        // A kernel without IPv6 has no such routes.
+        for route in netlink.all_routes(is_ipv4).await.unwrap_or_default() {
+            if table_of(&route) == TABLE && !missing.remove(&destination_of(&route)) {
+                netlink.del_route(route).await?;
+            }
+        }
+    }
+    for subnet in missing {
+        let mut settings = InetDevConf::default();
+        settings.src_vmark = 1;
+        netlink
+            .set_ipv4(bridge, settings, || {
+                format!("let the reverse path filter of {bridge} see marks")
+            })
+            .await?;
+        let index = netlink.link_index(bridge).await?;
+        let route = Route {
+            table: TABLE,
+            ..Route::new(subnet, None, index)
+        };
+        netlink.replace_route(route).await?;
+    }
+
+    let mut first = BTreeSet::new();
+    let mut last = BTreeSet::new();
+    for inner in addresses {
+        let rule = Rule {
+            priority: FIRST_PRIORITY,
+            is_ipv4: inner.addr().is_ipv4(),
+            table: TABLE,
+            ..Rule::default()
+        };
+        first.insert(Rule {
+            mark: Some(TO_CONTAINERS),
+            mark_mask: Some(TO_CONTAINERS),
+            ..rule.clone()
+        });
+        first.insert(Rule {
+            from: Some(inner.addr()),
+            ..rule.clone()
+        });
+        last.insert(Rule {
+            priority: LAST_PRIORITY,
+            ..rule
+        });
+    }
+    routing_rules::replace(netlink, FIRST_PRIORITY..=FIRST_PRIORITY, first).await?;
+    routing_rules::replace(netlink, LAST_PRIORITY..=LAST_PRIORITY, last).await
+}
+
+/// The routing table: the one after that of the resolver.
+const TABLE: u32 = 6784;
+/// Before weft's other rules, and so before those for detours.
+const FIRST_PRIORITY: u32 = 6782;
+/// After the kernel's rules for the tables `main` and `default`.
+const LAST_PRIORITY: u32 = 67_820;
