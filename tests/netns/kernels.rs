@@ -103,11 +103,10 @@ fn no_feature_needs_the_nft_program_and_it_loads_what_it_lists() {
     answers("c1", "10.32.7.7:80", "10.32.");
 
     for host in ["host1", "host2"] {
-        // Without its router, a host has no owned table, which no other program could load.
-        lab.crash(host);
         sh(
             host,
-            "/run/nft list ruleset >/run/saved; /run/nft flush ruleset; /run/nft -f /run/saved",
+            "{ echo flush ruleset; /run/nft list ruleset; } >/run/saved; /run/nft -f /run/saved; /run/nft flush ruleset; /run/nft -f /run/saved
+             /run/nft list table inet people",
         );
         assert_eq!(sh(host, "cat /run/nft-calls 2>/dev/null || true"), "");
     }

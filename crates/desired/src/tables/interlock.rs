@@ -10,7 +10,10 @@ use crate::nft::Field::{self, Iifname, Oifname, Priority};
 use crate::nft::{Chain, Family, Hook, Rule, Table, TableId};
 
 /// The table that checks the stamps.
-pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_interlock");
+///
+/// Its name ends in a space, which `nft` prints but does not read. A saved rule set therefore names another table, which
+/// belongs to the `nft` that loads it, and ends with that. If it named this one, the kernel would refuse the whole file.
+pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_interlock ");
 
 /// How the names of containers' ports begin.
 pub const PORT_PREFIX: &str = "weftpl";
