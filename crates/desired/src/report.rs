@@ -55,6 +55,8 @@ pub enum Subject {
     Host,
     /// An exposed address, or the rules that an exposed host needs.
     Exposed,
+    /// The policy, service or gateway of this name, and no other.
+    Object(String),
     /// The gateway routes of the container behind this port.
     Routes(String),
     /// The table of services of the container behind this port.

@@ -27,7 +27,7 @@ use weft_desired::nft::{Element, TableId};
 
 pub use error::Error;
 use socket::Socket;
-pub use writer::{Batches, Synced, TableWriter};
+pub use writer::{Batches, Synced, TableWriter, validate};
 
 /// Whether the kernel has nftables, and lets this process use it.
 pub fn is_available() -> bool {

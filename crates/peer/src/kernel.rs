@@ -46,6 +46,18 @@ impl Kernel {
             .map_or(&[], |applied| &applied.trouble)
     }
 
+    /// The policies, services or gateways that have trouble of their own in a part, each by its name with the cause.
+    pub(crate) fn object_troubles(&self, part: Part) -> impl Iterator<Item = (&str, &str)> {
+        self.troubles(part)
+            .iter()
+            .filter_map(|trouble| match &trouble.subject {
+                Subject::Object(name) => Some((name.as_str(), trouble.why.as_str())),
+                Subject::Host | Subject::Exposed | Subject::Routes(_) | Subject::Services(_) => {
+                    None
+                }
+            })
+    }
+
     /// Why something in a part is not as desired, if so.
     pub(crate) fn trouble(&self, part: Part, subject: &Subject) -> Option<&str> {
         let trouble = self

@@ -13,7 +13,7 @@ use weft_api::service::{HEALTH_LABEL, HEALTHY};
 use weft_desired::gateway::{Gateway, rank};
 use weft_desired::policy::Container;
 use weft_desired::service::{Publishing, Service};
-use weft_desired::{Part, ServiceRules};
+use weft_desired::{Part, ServiceRules, Subject};
 use weft_gossip::Kind;
 use weft_ipam::Pools;
 use weft_wire::{Network, PeerName};
@@ -251,8 +251,23 @@ impl Peer {
         }
     }
 
-    /// What is wrong with a service's way in, as far as this host can tell.
-    pub(crate) fn publication_trouble(&self, service: &Service) -> Vec<String> {
+    /// What is wrong with one service, as far as this host can tell.
+    pub(crate) fn trouble_of_service(&self, service: &Service) -> Vec<String> {
+        let mut trouble = self.publication_trouble(service);
+        let subject = Subject::Object(service.spec().name.clone());
+        for (part, clients) in [
+            (Part::Containers, "this host's containers"),
+            (Part::Services, "this host and its published ports"),
+        ] {
+            if let Some(why) = self.kernel.trouble(part, &subject) {
+                trouble.push(format!("it is closed for {clients}: {why}"));
+            }
+        }
+        trouble
+    }
+
+    /// What is wrong with a service's way in.
+    fn publication_trouble(&self, service: &Service) -> Vec<String> {
         let mut trouble = Vec::new();
         if let Some(floating) = floating(service) {
             let of_address = self.gateways.trouble(&floating, &self.mesh).into_iter();

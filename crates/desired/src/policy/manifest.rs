@@ -183,7 +183,15 @@ impl Policy {
     /// # Errors
     /// [`ManifestError`] says what is wrong with it.
     pub fn new(manifest: Value) -> Result<Self, ManifestError> {
-        read::policy(&Field::root(&manifest, Origin::Written))
+        let policy = read::policy(&Field::root(&manifest, Origin::Written))?;
+        let pairs = policy.pairs();
+        if pairs > MAX_PAIRS {
+            let cause = format!(
+                "its rules combine {pairs} pairs of a peer and a port, and at most {MAX_PAIRS} fit the kernel: use port ranges or larger subnets"
+            );
+            return Err(ManifestError::at(&["spec"], cause));
+        }
+        Ok(policy)
     }
 
     /// Reads a manifest that this or an earlier release has accepted.
@@ -208,6 +216,39 @@ impl Policy {
             id,
             body: Body::Namespace(spec),
         }
+    }
+
+    /// The fail-closed substitute for this policy, if the kernel refuses its rules. It isolates the same containers, and
+    /// allows nothing.
+    #[must_use]
+    pub fn to_closed(&self) -> Self {
+        let body = match &self.body {
+            Body::Namespace(spec) => {
+                let isolated = Direction::ALL.into_iter().filter(|way| spec.isolates(*way));
+                Body::Namespace(Spec::without_rules(
+                    spec.pod_selector.clone(),
+                    isolated.collect(),
+                ))
+            }
+            Body::Cluster(spec) => Body::Cluster(Box::new(spec.to_closed())),
+        };
+        Self {
+            id: self.id.clone(),
+            body,
+        }
+    }
+
+    /// How many pairs of a peer and a port its rules have; an exception counts as a peer. The kernel holds or checks a
+    /// rule for each.
+    fn pairs(&self) -> usize {
+        let mut pairs = 0_usize;
+        for rule in Direction::ALL.into_iter().flat_map(|way| self.rules(way)) {
+            let blocks = rule.peers.iter().filter_map(|peer| peer.ip_block.as_ref());
+            let exceptions: usize = blocks.map(|block| block.except.len()).sum();
+            let peers = rule.peers.len().max(1) + exceptions;
+            pairs = pairs.saturating_add(peers.saturating_mul(rule.ports.len().max(1)));
+        }
+        pairs
     }
 
     /// The manifest, as [`Policy::new`] takes it.
@@ -350,6 +391,9 @@ impl Spec {
     }
 }
 
+/// The most pairs of a peer and a port in a policy. No manifest of 5 KiB has as many, but one from Kubernetes could have
+/// enough to exhaust the host's memory.
+const MAX_PAIRS: usize = 131_072;
 const VERSION: &str = "networking.k8s.io/v1";
 /// The `kind` of a policy's manifest.
 pub const KIND: &str = "NetworkPolicy";
@@ -417,6 +461,27 @@ mod tests {
         );
         let closed = Policy::closed(id(), &json!({ "policyTypes": [], "until": 5 }));
         assert_eq!(isolates(&closed), [true, true]);
+    }
+
+    #[test]
+    fn a_policy_with_more_pairs_than_fit_the_kernel_is_refused() {
+        let ports: Vec<_> = (1..=512).map(|port| json!({ "port": port })).collect();
+        for (peers, is_accepted) in [(256, true), (257, false)] {
+            let from = vec![json!({ "podSelector": {} }); peers];
+            let read = with_spec(json!({ "ingress": [{ "from": from, "ports": ports }] }));
+            assert_eq!(read.is_ok(), is_accepted, "{peers}");
+        }
+    }
+
+    #[test]
+    fn a_closed_policy_isolates_the_same_directions_and_allows_nothing() {
+        let spec = json!({ "podSelector": { "matchLabels": { "a": "b" } }, "egress": [{}] });
+        let expected =
+            json!({ "podSelector": spec["podSelector"], "policyTypes": ["Ingress", "Egress"] });
+        assert_eq!(
+            Ok(with_spec(spec).unwrap().to_closed()),
+            with_spec(expected)
+        );
     }
 
     #[test]

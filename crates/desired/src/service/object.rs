@@ -8,7 +8,7 @@ use weft_api::service as api;
 
 /// A service that all peers agree on.
 ///
-/// Invariant: it has ports, labels and addresses, with at most one address per family.
+/// Invariant: it has labels and addresses, with at most one address per family, and ports unless it is closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
     spec: api::Service,
@@ -61,6 +61,15 @@ impl Service {
             Some(addr) if of_family(addr.is_ipv4()) == 0 => Err(ServiceError::Family(addr)),
             _ => Ok(Self { spec, publication }),
         }
+    }
+
+    /// The fail-closed substitute for this service, if the kernel refuses its rules. It refuses every connection.
+    #[must_use]
+    pub fn to_closed(&self) -> Self {
+        let mut closed = self.clone();
+        closed.spec.ports.clear();
+        closed.publication = None;
+        closed
     }
 
     /// Its way in from outside, if any.

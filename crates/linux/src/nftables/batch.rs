@@ -379,6 +379,17 @@ impl Batch {
         self.commit_within(socket, socket.reserve(self.messages.bytes.len()))
     }
 
+    /// Asks whether the kernel would carry the requests out as one transaction.
+    pub(super) fn validate(&self, socket: &Socket) -> Result<(), Cause> {
+        let all = &self.messages.bytes;
+        if socket.reserve(all.len()) < all.len() {
+            return Err(Cause::TooLarge(all.len()));
+        }
+        socket
+            .validate(all)
+            .map_err(|refusal| self.explain(refusal))
+    }
+
     pub(super) fn commit_within(&self, socket: &Socket, room: usize) -> Result<u32, Cause> {
         let commit = |requests: &[u8]| {
             socket

@@ -129,10 +129,19 @@ impl Socket {
 
     /// Carries out these requests as one transaction.
     pub(super) fn commit(&self, requests: &[u8]) -> Result<(), Refusal> {
-        let whole = |errno| Refusal { errno, request: 0 };
         let [begin, end] = batch_marks();
-        self.send(&[&begin, requests, &end].map(IoSlice::new))
-            .map_err(whole)?;
+        self.transact(&[&begin, requests, &end].map(IoSlice::new))
+    }
+
+    /// Has the kernel validate these requests, and change nothing: it rolls back a transaction that has no end.
+    pub(super) fn validate(&self, requests: &[u8]) -> Result<(), Refusal> {
+        let [begin, _] = batch_marks();
+        self.transact(&[&begin, requests].map(IoSlice::new))
+    }
+
+    fn transact(&self, parts: &[IoSlice<'_>]) -> Result<(), Refusal> {
+        let whole = |errno| Refusal { errno, request: 0 };
+        self.send(parts).map_err(whole)?;
         // The kernel answers only what it refuses.
         let mut first = None;
         let received = self.receive(|datagram| {

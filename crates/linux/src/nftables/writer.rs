@@ -218,6 +218,17 @@ impl TableWriter {
     }
 }
 
+/// Asks whether the kernel would take this table, and changes nothing.
+///
+/// # Errors
+/// It would refuse.
+pub fn validate(table: &Table) -> Result<(), Error> {
+    let socket = Socket::open().map_err(|errno| Error::unreadable(table.id, errno))?;
+    encode(Start::Replace, table)
+        .and_then(|batch| batch.validate(&socket))
+        .map_err(|cause| Error::new(table.id, cause))
+}
+
 /// The circumstances of one run.
 struct Run<'a> {
     socket: &'a Socket,

@@ -21,6 +21,8 @@ mod link_cache;
 mod links;
 mod macs;
 mod ranges;
+mod refused;
+mod rules;
 mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +60,8 @@ use gateways::Gateways;
 use links::{Links, Switch, Switches};
 use macs::{FdbQueue, Macs};
 use ranges::Ranges;
-use tables::{HostTable, Rules};
+use rules::Rules;
+use tables::HostTable;
 
 /// What is fixed while the router runs.
 #[derive(Debug, Clone)]

@@ -1,54 +1,26 @@
 //! The host's tables of policies, services and gateways. Only what changed is written, and what another program changes
-//! is put back.
+//! is put back. An object that the kernel refuses is closed, and all others stay in force.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::{info, warn};
-use weft_desired::nft::{Table, TableId};
+use weft_desired::nft::Table;
 use weft_desired::tables::interlock;
-use weft_desired::{GatewayRules, PolicyRules, ServiceRules, Versioned, gateway, policy, service};
+use weft_desired::{Versioned, policy, service};
 
 use super::driver::{Outcome, Pace, Reconcile};
 use super::flows::Rewritten;
+use super::refused::Refused;
+use super::rules::Rules;
 use crate::nftables::{self, Synced, TableWriter, conntrack};
-
-/// What a table is built from.
-pub(super) trait Rules {
-    /// The table.
-    const TABLE: TableId;
-    /// What is remembered between two builds.
-    type Builder: Default;
-
-    /// The table; `None` if there should be none.
-    fn build(&self, builder: &mut Self::Builder) -> Option<Arc<Table>>;
-    /// Whether it replaces the table of an earlier run.
-    fn is_complete(&self) -> bool;
-}
-
-macro_rules! rules {
-    ($($rules:ty: $module:ident),*) => {$(
-        impl Rules for $rules {
-            const TABLE: TableId = $module::TABLE;
-            type Builder = $module::Builder;
-
-            fn build(&self, builder: &mut Self::Builder) -> Option<Arc<Table>> {
-                builder.build(self)
-            }
-
-            fn is_complete(&self) -> bool {
-                self.is_complete
-            }
-        }
-    )*};
-}
-rules!(PolicyRules: policy, ServiceRules: service, GatewayRules: gateway);
 
 /// The part for one table.
 pub(super) struct HostTable<R: Rules> {
     builder: R::Builder,
     /// The table, and the version that it was built from.
     built: (u64, Option<Arc<Table>>),
+    refused: Refused<R>,
     writer: TableWriter,
     /// Only the table of policies has one.
     interlock: Option<Interlock>,
@@ -61,9 +33,15 @@ impl<R: Rules> HostTable<R> {
             rewritten,
             builder: R::Builder::default(),
             built: (0, None),
+            refused: Refused::default(),
             writer: TableWriter::watching(R::TABLE),
             interlock: (R::TABLE == policy::TABLE).then(Interlock::new),
         }
+    }
+
+    fn build(&mut self, rules: &Versioned<R>) {
+        let table = self.refused.closed_in(&**rules).build(&mut self.builder);
+        self.built = (rules.version(), table);
     }
 }
 
@@ -83,14 +61,18 @@ impl<R: Rules> Reconcile for HostTable<R> {
                 ..Outcome::default()
             };
         }
-        if self.built.0 != rules.version() {
-            self.built = (rules.version(), rules.build(&mut self.builder));
+        if self.refused.expire(rules) || self.built.0 != rules.version() {
+            self.build(rules);
         }
-        let table = self.built.1.as_ref();
-        if let (Some(interlock), None) = (&mut self.interlock, table) {
+        if let (Some(interlock), None) = (&mut self.interlock, &self.built.1) {
             interlock.set(false);
         }
-        let synced = self.writer.sync(table);
+        let mut synced = self.writer.sync(self.built.1.as_ref());
+        if synced.is_err() && self.refused.search(rules) {
+            self.build(rules);
+            synced = self.writer.sync(self.built.1.as_ref());
+        }
+        let table = self.built.1.as_ref();
         if matches!(synced, Ok(Synced::Repaired)) {
             info!(
                 "another program changed the nftables table {}: rewriting it",
@@ -106,7 +88,9 @@ impl<R: Rules> Reconcile for HostTable<R> {
         if let (Some(interlock), Some(_), Ok(_)) = (&mut self.interlock, table, &synced) {
             interlock.set(true);
         }
-        Outcome::of(synced.err())
+        let mut outcome = Outcome::of(synced.err());
+        outcome.trouble.extend(self.refused.troubles());
+        outcome
     }
 
     async fn disturbed(&mut self) {

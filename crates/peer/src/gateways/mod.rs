@@ -109,6 +109,7 @@ impl Gateways {
             let status = self.status.get(name);
             let rules = kernel
                 .trouble(Part::GatewayRules, &Subject::Host)
+                .or_else(|| kernel.trouble(Part::GatewayRules, &Subject::Object(name.clone())))
                 .map(str::to_owned);
             let trouble = rules.or_else(|| status?.trouble.clone());
             let Some(rank) = ranked(gateway, mesh.name(), trouble.as_deref(), mesh) else {

@@ -260,7 +260,7 @@ impl Enforce {
                 Failure::unavailable(format!("this host cannot enforce policies: {why}"))
             }
             Self::SharedPolicies => Failure::unavailable(format!(
-                "the change is in force on the other hosts, but this host cannot enforce policies: {why}"
+                "the change is stored and passed on, but this host cannot enforce policies: {why}; `weft check` tells whether the other hosts can"
             )),
         }
     }

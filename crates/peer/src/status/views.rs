@@ -41,6 +41,9 @@ pub struct PolicyInForce {
     pub source: Source,
 }
 
+/// How many closed policies are named.
+const MAX_NAMED: usize = 8;
+
 /// The gateways.
 #[derive(Debug)]
 pub struct GatewayView {
@@ -136,7 +139,7 @@ impl Peer {
             since: since.get(&service.spec().name).copied(),
             carrier: floating(&service)
                 .and_then(|floating| self.gateways.carrier(&floating, &self.mesh)),
-            trouble: self.publication_trouble(&service),
+            trouble: self.trouble_of_service(&service),
             service,
         };
         ServiceView {
@@ -146,9 +149,27 @@ impl Peer {
         }
     }
 
+    /// Why policies are not in force on this host, or which of them are closed.
     pub(super) fn policy_trouble(&self) -> Option<String> {
-        let why = self.kernel.trouble(Part::Policies, &Subject::Host)?;
-        Some(format!("policies are not in force on this host: {why}"))
+        if let Some(why) = self.kernel.trouble(Part::Policies, &Subject::Host) {
+            return Some(format!("policies are not in force on this host: {why}"));
+        }
+        let closed: Vec<_> = self.kernel.object_troubles(Part::Policies).collect();
+        let (_, why) = closed.first()?;
+        let names: Vec<&str> = closed
+            .iter()
+            .take(MAX_NAMED)
+            .map(|(name, _)| *name)
+            .collect();
+        let more = if closed.len() > MAX_NAMED {
+            ", and more"
+        } else {
+            ""
+        };
+        Some(format!(
+            "these policies allow nothing on this host until they are changed or its kernel takes them: {}{more} ({why})",
+            names.join(", ")
+        ))
     }
 
     /// Which clients on this host do not reach services.

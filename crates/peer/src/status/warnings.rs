@@ -234,7 +234,7 @@ impl Peer {
         warnings.extend(self.service_trouble());
         warnings.extend_from_slice(&self.containers.declared.warnings);
         for service in &selectors.services {
-            let trouble = self.publication_trouble(service).join("; ");
+            let trouble = self.trouble_of_service(service).join("; ");
             warnings.extend(
                 (!trouble.is_empty())
                     .then(|| format!("service {}: {trouble}", service.spec().name)),

@@ -30,6 +30,16 @@ pub(super) struct Rule {
     pub(super) ports: Vec<Port>,
 }
 
+impl Rule {
+    const fn deny_all() -> Self {
+        Self {
+            action: Action::Deny,
+            peers: Vec::new(),
+            ports: Vec::new(),
+        }
+    }
+}
+
 impl ClusterSpec {
     pub(super) fn read(spec: &Field<'_>) -> Read<Self> {
         let [tier_field, priority_field, subject, ingress, egress] =
@@ -48,19 +58,14 @@ impl ClusterSpec {
     /// nothing, or else denies everything.
     pub(super) fn closed(spec: &Field<'_>) -> Self {
         let rules = |direction: Direction| {
-            let deny_all = || Rule {
-                action: Action::Deny,
-                peers: Vec::new(),
-                ports: Vec::new(),
-            };
             let read = spec.get(direction.label()).list(|field| {
                 let accepts = action(&field.get("action")) == Ok(Action::Accept);
                 Ok(rule(field, direction)
                     .ok()
-                    .or_else(|| (!accepts).then(deny_all)))
+                    .or_else(|| (!accepts).then(Rule::deny_all)))
             });
             read.map_or_else(
-                |_| vec![deny_all()],
+                |_| vec![Rule::deny_all()],
                 |rules| rules.into_iter().flatten().collect(),
             )
         };
@@ -72,6 +77,26 @@ impl ClusterSpec {
             ingress: rules(Direction::Ingress),
             egress: rules(Direction::Egress),
             written: spec.value.clone(),
+        }
+    }
+
+    /// As [`Self::closed`], if none of the rules can be used.
+    pub(super) fn to_closed(&self) -> Self {
+        let [ingress, egress] = Direction::ALL.map(|direction| {
+            let only_accepts = self
+                .rules(direction)
+                .iter()
+                .all(|rule| rule.action == Action::Accept);
+            if only_accepts {
+                Vec::new()
+            } else {
+                vec![Rule::deny_all()]
+            }
+        });
+        Self {
+            ingress,
+            egress,
+            ..self.clone()
         }
     }
 

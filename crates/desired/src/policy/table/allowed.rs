@@ -1,8 +1,13 @@
 //! The chains of one policy: a rule for each peer and port that it names.
+//!
+//! The kernel takes 128 expressions in a rule, so the exceptions of an `ipBlock` have a chain of their own, with a rule
+//! for each.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+
+use weft_api::Cidr;
 
 use super::Way;
 use super::base::denial;
@@ -20,6 +25,8 @@ const MAX_LABEL: usize = 200;
 pub(super) struct Allowed {
     /// The chains for requests and for replies, except one that would pass nothing.
     pub(super) chains: BTreeMap<Way, (Name, Arc<Chain>)>,
+    /// The chains of exceptions that they lead to.
+    pub(super) exceptions: BTreeMap<Name, Arc<Chain>>,
     /// The sets that they use.
     pub(super) queries: BTreeMap<Name, Arc<Query>>,
 }
@@ -35,6 +42,7 @@ impl Allowed {
         let mut compiler = Compiler {
             policy,
             hasher,
+            exceptions: BTreeMap::new(),
             queries: BTreeMap::new(),
         };
         let mut chains = BTreeMap::new();
@@ -51,6 +59,7 @@ impl Allowed {
         }
         Self {
             chains,
+            exceptions: compiler.exceptions,
             queries: compiler.queries,
         }
     }
@@ -59,6 +68,7 @@ impl Allowed {
 struct Compiler<'a> {
     policy: &'a Policy,
     hasher: &'a RandomState,
+    exceptions: BTreeMap<Name, Arc<Chain>>,
     queries: BTreeMap<Name, Arc<Query>>,
 }
 
@@ -81,7 +91,7 @@ impl Compiler<'_> {
                         let rule = self.match_port(rule, port, ip, way);
                         let rule = self.match_peer(rule, peer.zip(ip), way, action);
                         rules.push(match action {
-                            Action::Accept => rule.goto(way.pass()),
+                            Action::Accept => self.accept(rule, peer, way),
                             Action::Deny => denial(rule, way),
                             Action::Pass => rule.ret(),
                         });
@@ -130,14 +140,39 @@ impl Compiler<'_> {
             return rule;
         };
         let field = way.peer();
-        if let Some(IpBlock { cidr, except }) = &peer.ip_block {
-            let rule = rule.in_subnet(field, cidr.subnet());
-            return except.iter().fold(rule, |rule, except| {
-                rule.not_in_subnet(field, except.subnet())
-            });
+        if let Some(block) = &peer.ip_block {
+            return rule.in_subnet(field, block.cidr.subnet());
         }
         let query = Query::Peers(PeerSelector::new(self.policy, peer, action), ip);
         rule.in_set([field(ip)], self.set(query))
+    }
+
+    /// Ends a rule by passing its packets, unless their peer is excepted. Only rules that accept have exceptions.
+    fn accept(&mut self, rule: Rule, peer: Option<&Peer>, way: Way) -> Rule {
+        let block = peer.and_then(|peer| peer.ip_block.as_ref());
+        match block {
+            Some(IpBlock { except, .. }) if !except.is_empty() => {
+                rule.jump(self.except(except, way))
+            }
+            Some(_) | None => rule.goto(way.pass()),
+        }
+    }
+
+    /// Adds the chain that passes packets unless their peer is in one of these subnets, and returns its name.
+    fn except(&mut self, subnets: &[Cidr], way: Way) -> Name {
+        let name: Name = format!(
+            "{}_except_{:016x}",
+            way.name(),
+            self.hasher.hash_one(subnets)
+        )
+        .into();
+        self.exceptions.entry(name.clone()).or_insert_with(|| {
+            let excepted = subnets
+                .iter()
+                .map(|subnet| Rule::new().in_subnet(way.peer(), subnet.subnet()).ret());
+            Arc::new(Chain::new(excepted.chain([Rule::new().goto(way.pass())])))
+        });
+        name
     }
 
     fn set(&mut self, query: Query) -> Name {

@@ -210,6 +210,9 @@ impl Isolation {
         let mut chains: BTreeMap<_, _> = of_namespaces
             .flat_map(|(_, one)| one.chains.values().cloned())
             .collect();
+        for allowed in self.allowed.values() {
+            chains.extend(allowed.exceptions.clone());
+        }
         self.queries = self
             .allowed
             .values()

@@ -214,19 +214,22 @@ impl Frame<'_> {
             Verdict::Goto(chain) | Verdict::Jump(chain) => table.chains[chain]
                 .rules
                 .iter()
-                .find_map(|rule| self.run(table, rule)),
+                .filter_map(|rule| self.verdict(table, rule))
+                .take_while(|verdict| **verdict != Verdict::Return)
+                .find_map(|verdict| self.follow(table, verdict)),
             Verdict::Accept | Verdict::Return => panic!("{verdict:?}"),
         }
     }
 
+    /// The verdict of a rule, if it matches.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "a policy's chains have no other steps"
     )]
-    fn run(&self, table: &Table, rule: &Rule) -> Option<bool> {
+    fn verdict<'r>(&self, table: &Table, rule: &'r Rule) -> Option<&'r Verdict> {
         for step in &rule.steps {
             let matches = match step {
-                Step::Verdict(verdict) => return self.follow(table, verdict),
+                Step::Verdict(verdict) => return Some(verdict),
                 Step::Ip(ip) => *ip == Ip::of(self.peer),
                 Step::Match {
                     field,

@@ -78,6 +78,8 @@ pub(super) struct Container {
     pub(super) services: Setting<Arc<Services>>,
     /// What is wrong with the interface, as a complete warning.
     pub(super) trouble: Option<String>,
+    /// Whether the kernel refused its table of services at the last attempt.
+    pub(super) is_table_refused: bool,
     /// When its namespace was entered last; `None` for a new container, whose attach may be waiting.
     pub(super) entered: Option<Instant>,
     /// When its link was first seen, and since when it is missing.
@@ -102,6 +104,7 @@ impl Container {
             routes: Setting::new(port.index),
             services: Setting::new(port.index),
             trouble: None,
+            is_table_refused: false,
             entered: None,
             appeared: Instant::now(),
             missing: None,
@@ -223,6 +226,7 @@ impl Container {
         self.entered = Some(Instant::now());
         if let Some(services) = self.services.due().cloned() {
             let written = self.client.write(&services, batches);
+            self.is_table_refused = written.is_err();
             let is_empty = services.table.is_none() && written != Ok(true);
             self.services.note(
                 written.map(drop).map_err(|error| error.to_string()),

@@ -84,7 +84,14 @@ impl Reconcile for Containers {
         let namespaces = self.namespaces(spec);
         let visits = self.plan(&namespaces);
         self.locate(&visits).await;
-        let is_unfinished = self.visit(&visits);
+        let mut is_unfinished = self.visit(&visits);
+        if let Some(rules) = &spec.services {
+            is_unfinished |= self
+                .known
+                .values()
+                .any(|container| container.is_table_refused)
+                && self.tables.close_refused(rules);
+        }
         for (name, _) in visits.iter().filter(|(_, visit)| visit.interface) {
             self.keep_mac(name, spec).await;
         }
@@ -364,6 +371,7 @@ impl Containers {
             .values()
             .filter_map(|known| known.trouble.as_ref());
         let mut troubles: Vec<_> = interfaces.map(|why| trouble(Subject::Host, why)).collect();
+        troubles.extend(self.tables.troubles());
         for (first, namespace) in namespaces {
             let (routes, services) = match self.known.get(*first).filter(|known| known.is_present())
             {

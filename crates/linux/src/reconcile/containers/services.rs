@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tracing::debug;
-use weft_desired::ServiceRules;
 use weft_desired::flows::{ServiceFlows, Stage};
 use weft_desired::nft::Table;
 use weft_desired::service::{self, Builder};
+use weft_desired::{ServiceRules, Trouble};
 use weft_wire::Network;
 
 use crate::nftables::{self, Batches, Synced, TableWriter, conntrack};
+use crate::reconcile::refused::Refused;
 
 /// A table of services, and what it was built from.
 pub(super) struct Services {
@@ -31,12 +32,18 @@ impl PartialEq for Services {
 pub(super) struct Tables {
     rules: ServiceRules,
     built: BTreeMap<BTreeSet<Network>, (Builder, Arc<Services>)>,
+    refused: Refused<ServiceRules>,
+    /// Whether refused services have been looked for since the tables were built.
+    is_searched: bool,
 }
 
 impl Tables {
     /// Builds the tables for these sets of networks, as far as they or the rules are new.
     pub(super) fn build(&mut self, rules: &ServiceRules, needed: BTreeSet<&BTreeSet<Network>>) {
-        let (mut before, is_same) = (std::mem::take(&mut self.built), self.rules == *rules);
+        self.refused.expire(rules);
+        let rules = &*self.refused.closed_in(rules);
+        let mut before = std::mem::take(&mut self.built);
+        let is_same = self.rules == *rules;
         for networks in needed {
             let built = match before.remove(networks) {
                 Some(built) if is_same => built,
@@ -53,7 +60,19 @@ impl Tables {
         }
         if !is_same {
             self.rules = rules.clone();
+            self.is_searched = false;
         }
+    }
+
+    /// Closes the services that the kernel refuses, after a container's table could not be written. Returns whether the
+    /// tables must be built again.
+    pub(super) fn close_refused(&mut self, rules: &ServiceRules) -> bool {
+        !std::mem::replace(&mut self.is_searched, true) && self.refused.search(rules)
+    }
+
+    /// The trouble of each service that is closed.
+    pub(super) fn troubles(&self) -> impl Iterator<Item = Trouble> {
+        self.refused.troubles()
     }
 
     pub(super) fn get(&self, networks: &BTreeSet<Network>) -> Option<Arc<Services>> {

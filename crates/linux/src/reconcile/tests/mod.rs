@@ -5,6 +5,7 @@ mod fast_datapath;
 mod filter;
 mod gateways;
 mod links;
+mod refused;
 mod tables;
 
 use std::process::{Child, Command};

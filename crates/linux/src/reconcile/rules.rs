@@ -1,0 +1,126 @@
+//! What the driver needs to know of the tables of policies, services and gateways, which it otherwise treats alike.
+
+use std::sync::Arc;
+
+use weft_desired::gateway::{self, Gateway};
+use weft_desired::nft::{Table, TableId};
+use weft_desired::policy::{self, Policy};
+use weft_desired::service::{self, Service};
+use weft_desired::{GatewayRules, PolicyRules, ServiceRules};
+
+/// What a table is built from.
+pub(super) trait Rules: Clone {
+    /// The table.
+    const TABLE: TableId;
+    /// What is remembered between two builds.
+    type Builder: Default;
+    /// A policy, service or gateway.
+    type Object: PartialEq;
+
+    /// The table; `None` if there should be none.
+    fn build(&self, builder: &mut Self::Builder) -> Option<Arc<Table>>;
+    /// Whether it replaces the table of an earlier run.
+    fn is_complete(&self) -> bool;
+    /// The objects that have rules in the table.
+    fn objects(&self) -> Vec<Arc<Self::Object>>;
+    /// The name by which an object's trouble is reported.
+    fn name(object: &Self::Object) -> String;
+    /// Replaces the chosen objects by what fails closed.
+    fn close(&mut self, is_chosen: impl Fn(&Arc<Self::Object>) -> bool);
+}
+
+impl Rules for PolicyRules {
+    const TABLE: TableId = policy::TABLE;
+    type Builder = policy::Builder;
+    type Object = Policy;
+
+    fn build(&self, builder: &mut Self::Builder) -> Option<Arc<Table>> {
+        builder.build(self)
+    }
+
+    fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    fn objects(&self) -> Vec<Arc<Policy>> {
+        self.policies.clone()
+    }
+
+    fn name(policy: &Policy) -> String {
+        policy.id.to_string()
+    }
+
+    fn close(&mut self, is_chosen: impl Fn(&Arc<Policy>) -> bool) {
+        for policy in self.policies.iter_mut().filter(|policy| is_chosen(policy)) {
+            *policy = Arc::new(policy.to_closed());
+        }
+    }
+}
+
+impl Rules for ServiceRules {
+    const TABLE: TableId = service::TABLE;
+    type Builder = service::Builder;
+    type Object = Service;
+
+    fn build(&self, builder: &mut Self::Builder) -> Option<Arc<Table>> {
+        builder.build(self)
+    }
+
+    fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    fn objects(&self) -> Vec<Arc<Service>> {
+        let published = self.host.iter().flat_map(|host| &host.services);
+        let only_published = published.filter(|service| !self.services.contains(service));
+        self.services
+            .iter()
+            .chain(only_published)
+            .cloned()
+            .collect()
+    }
+
+    fn name(service: &Service) -> String {
+        service.spec().name.clone()
+    }
+
+    fn close(&mut self, is_chosen: impl Fn(&Arc<Service>) -> bool) {
+        for service in self
+            .services
+            .iter_mut()
+            .filter(|service| is_chosen(service))
+        {
+            *service = Arc::new(service.to_closed());
+        }
+        if let Some(host) = &mut self.host {
+            host.services.retain(|service| !is_chosen(service));
+        }
+    }
+}
+
+impl Rules for GatewayRules {
+    const TABLE: TableId = gateway::TABLE;
+    type Builder = gateway::Builder;
+    type Object = Gateway;
+
+    fn build(&self, builder: &mut Self::Builder) -> Option<Arc<Table>> {
+        builder.build(self)
+    }
+
+    fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    fn objects(&self) -> Vec<Arc<Gateway>> {
+        self.gateways.clone()
+    }
+
+    fn name(gateway: &Gateway) -> String {
+        gateway.spec().name.clone()
+    }
+
+    /// Without its rules nothing leaves by a gateway, and its trouble hands it to another host.
+    fn close(&mut self, is_chosen: impl Fn(&Arc<Gateway>) -> bool) {
+        self.gateways.retain(|gateway| !is_chosen(gateway));
+    }
+}

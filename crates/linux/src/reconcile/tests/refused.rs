@@ -1,0 +1,79 @@
+//! An object that the kernel refuses is closed and named, and all others are written.
+
+use weft_desired::nft::{Chain, Family, Field, Rule, Table};
+use weft_desired::{Subject, Versioned};
+
+use super::*;
+use crate::reconcile::driver::Reconcile;
+use crate::reconcile::flows::Rewritten;
+
+/// Objects that are each a chain with one rule of so many matches. The kernel takes 64 of them in a rule.
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Matches(Vec<Arc<(String, u16)>>);
+
+impl Rules for Matches {
+    const TABLE: TableId = TableId::new(Family::Inet, "weft_test");
+    type Builder = ();
+    type Object = (String, u16);
+
+    fn build(&self, (): &mut ()) -> Option<Arc<Table>> {
+        let mut table = Table::new(Self::TABLE);
+        for (name, count) in self.0.iter().map(AsRef::as_ref) {
+            let rule = (0..*count).fold(Rule::new(), |rule, port| rule.ne(Field::Dport, port));
+            table.add_chain(name.as_str(), Chain::new([rule]));
+        }
+        Some(Arc::new(table))
+    }
+
+    fn is_complete(&self) -> bool {
+        true
+    }
+
+    fn objects(&self) -> Vec<Arc<Self::Object>> {
+        self.0.clone()
+    }
+
+    fn name((name, _): &Self::Object) -> String {
+        name.clone()
+    }
+
+    fn close(&mut self, is_chosen: impl Fn(&Arc<Self::Object>) -> bool) {
+        self.0.retain(|object| !is_chosen(object));
+    }
+}
+
+#[test]
+fn only_the_objects_that_the_kernel_refuses_are_closed() {
+    in_namespace(async |_, _| {
+        let folder = tempfile::tempdir().unwrap();
+        let mut part = HostTable::new(Rewritten::default(), folder.path().join("timeout"));
+        let mut rules = Versioned::<Matches>::default();
+        for too_large in [&[][..], &[3, 17], &[17], &[]] {
+            let objects = (0..20).map(|number| {
+                let count = if too_large.contains(&number) { 65 } else { 1 };
+                Arc::new((format!("object{number:02}"), count))
+            });
+            rules.set(Matches(objects.collect()));
+            let outcome = part.reconcile(&rules).await;
+            let named: Vec<_> = outcome
+                .trouble
+                .into_iter()
+                .map(|trouble| trouble.subject)
+                .collect();
+            let names: Vec<_> = too_large
+                .iter()
+                .map(|number| format!("object{number:02}"))
+                .collect();
+            assert_eq!(
+                named,
+                Vec::from_iter(names.iter().cloned().map(Subject::Object))
+            );
+            let written = sh("nft list ruleset");
+            assert_eq!(written.matches("chain object").count(), 20 - names.len());
+            assert!(
+                !names.iter().any(|name| written.contains(name)),
+                "{written}"
+            );
+        }
+    });
+}
