@@ -50,6 +50,13 @@ groups:
         annotations:
           summary: "The router on {{ $labels.instance }} does not keep up"
           description: "Frames are lost there. Look for what else uses the processor, and for a container that floods the network."
+      - alert: WeftConntrackFull
+        expr: weft_conntrack_usage_ratio >= 0.9
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Connection tracking of the {{ $labels.of }} on {{ $labels.instance }} is nearly full"
+          description: "New flows are lost at the limit. `weft check --local` there names the container and the `sysctl`."
       - alert: WeftServiceWithoutBackends
         expr: max by (service) (weft_service_backends) == 0
         for: 2m

@@ -22,7 +22,7 @@ use weft_gossip::PeerInfo;
 use weft_ipam::{Cidr, Init, MAX_POOLS, Rules, Times};
 use weft_kubernetes::{Account, AccountError};
 use weft_linux::bridge_link;
-use weft_linux::reconcile::KernelConfig;
+use weft_linux::reconcile::{HOST_TIMEOUT_FILE, KernelConfig};
 use weft_peer::{IpamConfig, MeshConfig, convert};
 use weft_router::ParseTargetError;
 use weft_router::ciphers::by_speed;
@@ -188,6 +188,7 @@ impl Config {
             vxlan_port: self.peer.mesh.fast_port.unwrap_or_default(),
             port_prefix: HOST_PREFIX,
             bridge_links: self.host.state_dir.join(bridge_link::LIST),
+            host_timeout: self.host.state_dir.join(HOST_TIMEOUT_FILE),
         }
     }
 }

@@ -21,6 +21,7 @@ use weft_api::gateway::GatewayInfo;
 use weft_api::report::{ConnectionState, Known, Overlay, Owner, Reach};
 use weft_api::service::ServiceStatus;
 use weft_dataplane::{Counters, Traffic};
+use weft_desired::Tracker;
 use weft_peer::DatapathChanges;
 use weft_wire::PeerName;
 
@@ -51,6 +52,8 @@ pub(crate) struct Counts<'a> {
     pub(crate) left_out: [(&'static str, u64); 3],
     /// How often frames to a peer changed their datapath.
     pub(crate) datapath_changes: DatapathChanges,
+    /// How full the tables of tracked flows are, in percent.
+    pub(crate) tracking: [(Tracker, u8); 2],
     /// Whether `/ready` succeeds.
     pub(crate) is_ready: bool,
     /// How DNS queries ended; none without a resolver.
@@ -97,6 +100,7 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) 
         Unit::Seconds,
         ConstGauge::new(counts.longest_turn.as_secs_f64()),
     );
+    tracking(&mut page, counts.tracking);
     gossip(&mut page, &counts.gossip, counts.left_out);
     fastdp(&mut page, report, counts.datapath_changes);
     data_path(&mut page, counts.data);
@@ -264,6 +268,21 @@ fn mesh(page: &mut Page, report: &Report, terminations: u64) {
         "warnings",
         "Warnings that `weft status` lists",
         report.warnings.len(),
+    );
+}
+
+fn tracking(page: &mut Page, usage: [(Tracker, u8); 2]) {
+    let shares = Family::<Labels, Gauge<f64, AtomicU64>>::default();
+    for (tracker, percent) in usage {
+        let labels = vec![("of", tracker.label().to_owned())];
+        shares
+            .get_or_create(&labels)
+            .set(f64::from(percent) / 100.0);
+    }
+    page.0.register(
+        "conntrack_usage_ratio",
+        "How full the table of tracked flows is, of the host and of its fullest container",
+        shares,
     );
 }
 

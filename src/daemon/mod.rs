@@ -21,6 +21,7 @@ use tracing::{debug, info, warn};
 use weft_api::Report;
 use weft_api::types::Setting;
 use weft_desired::Part;
+use weft_desired::Tracker;
 use weft_peer::{Input, Now, Peer};
 use weft_wire::Nickname;
 
@@ -338,6 +339,7 @@ impl Daemon {
             gossip: mesh.gossip_counters(),
             left_out: mesh.left_out(),
             datapath_changes: counters.datapath_changes,
+            tracking: Tracker::ALL.map(|tracker| (tracker, self.peer.tracking_percent(tracker))),
             is_ready: self.peer.not_ready(now).is_none(),
             queries: self
                 .io

@@ -136,6 +136,19 @@ pub struct HostFlows {
 }
 
 impl HostFlows {
+    /// Whether the host translates by anything that may change under a flow: a service, a gateway or a port.
+    pub fn can_go_stale(&self) -> bool {
+        let publishes = self
+            .services
+            .host
+            .iter()
+            .any(|host| !host.services.is_empty());
+        publishes
+            || !self.services.services.is_empty()
+            || !self.gateways.is_empty()
+            || self.ports.iter().any(|ports| !ports.is_empty())
+    }
+
     /// Tells the stale flows of a host that has these addresses.
     pub fn judge<'a>(&'a self, own: &'a BTreeSet<IpAddr>) -> impl FnMut(&Flow) -> bool + 'a {
         let mut services = ServiceFlows::new(&self.services);

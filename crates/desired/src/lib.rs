@@ -31,7 +31,7 @@ pub use parts::{
     Placement,
 };
 pub use policy::PolicyRules;
-pub use report::{Applied, GatewayStatus, OtherLink, Ports, Report, Subject, Trouble};
+pub use report::{Applied, GatewayStatus, OtherLink, Ports, Report, Subject, Tracker, Trouble};
 pub use service::ServiceRules;
 pub use tables::expose::{Exposed, Masqueraded};
 pub use tables::host_ports::HostPort;

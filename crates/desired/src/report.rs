@@ -26,6 +26,19 @@ pub enum Report {
     Learned(NetworkKey, MacAddr, Option<u32>),
     /// A frame from the VXLAN that looks like a probe.
     VxlanProbe(Vec<u8>),
+    /// How full a table of tracked flows is, in percent.
+    Tracking(Tracker, u8),
+}
+
+weft_wire::labelled! {
+    /// Whose table of tracked flows is meant.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Tracker {
+        /// That of the host itself.
+        Host = "host",
+        /// The fullest among those of its containers.
+        Containers = "containers",
+    }
 }
 
 /// The outcome of reconciling a part.

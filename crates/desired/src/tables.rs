@@ -7,4 +7,5 @@ pub mod host_ports;
 pub mod interlock;
 pub mod resolver;
 pub mod router_advertisements;
+pub(crate) mod stray_resets;
 pub mod vxlan_guard;

@@ -249,6 +249,9 @@ impl Peer {
                         .handle_ports(ports, &mut self.mesh, at);
                 self.release_ended_attachments(now);
             }
+            Report::Tracking(tracker, percent) => {
+                self.kernel.tracking.insert(tracker, percent);
+            }
             Report::OtherLinks(links) => self.containers.set_other_links(links),
             Report::Gateways(status) => {
                 self.gateways.set_status(status);

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use weft_desired::{Applied, Desired, Part, Subject, Trouble};
+use weft_desired::{Applied, Desired, Part, Subject, Tracker, Trouble};
 
 /// What the kernel should hold, and what its driver has reported.
 #[derive(Debug, Default)]
 pub(crate) struct Kernel {
     pub(crate) desired: Desired,
     applied: BTreeMap<Part, Applied>,
+    /// How full the tables of tracked flows are, in percent.
+    pub(crate) tracking: BTreeMap<Tracker, u8>,
     /// The sum of all versions when the driver was last given them.
     announced: u64,
 }

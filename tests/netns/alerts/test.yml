@@ -14,6 +14,7 @@ tests:
       - { series: 'weft_ipam_conflicts{instance="a"}', values: 0x20 }
       - { series: 'weft_event_loop_longest_turn_seconds{instance="a"}', values: 0.01x20 }
       - { series: 'weft_drops_total{instance="a", reason="tap_full"}', values: 0+30x20 }
+      - { series: 'weft_conntrack_usage_ratio{instance="a", of="host"}', values: 0.89x20 }
       - { series: 'weft_service_backends{instance="a", service="web"}', values: 2x20 }
       - { series: 'weft_gateway_active{instance="a", gateway="out"}', values: 1x20 }
       - { series: 'weft_peer_lost_packets_total{instance="a", peer="b"}', values: 0+600x20 }
@@ -31,6 +32,20 @@ tests:
       - { eval_time: 19m, alertname: WeftGatewayDown }
       - { eval_time: 19m, alertname: WeftPacketLoss }
       - { eval_time: 19m, alertname: WeftPolicyDenies }
+      - { eval_time: 19m, alertname: WeftConntrackFull }
+  # One with a container that tracks as many flows as it may.
+  - interval: 1m
+    input_series:
+      - { series: 'weft_conntrack_usage_ratio{instance="a", of="containers"}', values: 0.5x4 0.95x10 }
+    alert_rule_test:
+      - { eval_time: 6m, alertname: WeftConntrackFull }
+      - eval_time: 8m
+        alertname: WeftConntrackFull
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, of: containers }
+            exp_annotations:
+              summary: Connection tracking of the containers on a is nearly full
+              description: New flows are lost at the limit. `weft check --local` there names the container and the `sysctl`.
   # One whose router is down.
   - interval: 1m
     input_series:

@@ -168,10 +168,11 @@ async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> Done {
         let note = format!("{} selects no container at present", policy.name);
         caller.output.note(&note);
     }
-    if let Some(trouble) = &applied.trouble {
-        caller.output.note(trouble);
+    // The policies are applied, whatever becomes of these calls.
+    let in_force = caller.client.policies().await;
+    if let Some(trouble) = in_force.ok().and_then(|all| all.trouble) {
+        caller.output.note(&trouble);
     }
-    // The policies are applied, whatever becomes of this.
     let bypasses = caller.client.bypasses().await.unwrap_or_default();
     caller.explain(&bypass_notes(&bypasses, &policies, &applied.policies));
     Missed::note(caller, "policies").await;

@@ -266,6 +266,7 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
         "cannot disable the IP forwarding that weft has enabled: set this setting to 0 on the host, and reset again",
     )?;
     reconcile::remove_tables()?;
+    reconcile::restore_host_timeout(&args.state_dir.join(reconcile::HOST_TIMEOUT_FILE));
     reconcile::remove_routing_rules(&links, bridge).await?;
     // The rules are identified by their table; the address was removed with the bridge.
     remove_dns_address(&links, bridge, Ipv4Addr::UNSPECIFIED).await?;

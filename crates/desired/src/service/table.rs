@@ -34,6 +34,7 @@ use crate::nft::{
 use crate::policy::Container;
 use crate::service::backends::balance;
 use crate::service::{Publishing, Service, ServiceRules};
+use crate::tables::stray_resets;
 
 /// The table of services.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft_service");
@@ -123,6 +124,7 @@ impl Builder {
         table.add_chain("connect", Chain::nat(Hook::Output, PRIORITY, connect));
         table.add_chain("arrive", Chain::nat(Hook::Prerouting, PRIORITY, arrive));
         add_retry(&mut table, handshake);
+        stray_resets::add_chain(&mut table);
         table
     }
 

@@ -31,6 +31,7 @@ use weft_api::Cidr;
 use super::engine_bridges;
 use super::forwarding_guard::ForwardingGuard;
 use super::host_ports::{self, HostPort};
+use super::stray_resets;
 use crate::nft::Field::{Daddr, Dport, Iif, Iifname, Oifname, Saddr, SaddrType};
 use crate::nft::{Chain, Family, Hook, Ip, LOCAL, Rule, Table, TableId};
 
@@ -119,6 +120,7 @@ pub fn table(exposed: &Exposed, links: &[String], guard: &ForwardingGuard) -> Ta
     table.add_chain("input", Chain::filter(Hook::Input, -10, [control.drop()]));
     table.add_chain("forward", Chain::filter(Hook::Forward, -10, forward));
     host_ports::add_chains(&mut table, bridge, &exposed.ports);
+    stray_resets::add_chain(&mut table);
     guard.add_to(&mut table, bridge, exposed.admits_routed_clients());
     table
 }

@@ -81,6 +81,7 @@ pub(super) struct Feature(&'static str, &'static str);
 
 impl Feature {
     pub(super) const NFTABLES: Self = Self("NF_TABLES", "nf_tables");
+    pub(super) const CONNTRACK_NETLINK: Self = Self("NF_CT_NETLINK", "nf_conntrack_netlink");
     pub(super) const NAT_CHAIN: Self = Self("NFT_NAT", "nft_chain_nat");
 
     pub(super) const fn of_family(family: Family) -> Self {

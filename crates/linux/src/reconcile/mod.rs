@@ -17,6 +17,7 @@ mod fast_datapath;
 mod filter;
 mod flows;
 mod gateways;
+mod host_timeout;
 mod link_cache;
 mod links;
 mod macs;
@@ -57,6 +58,7 @@ use fast_datapath::FastDatapath;
 use filter::Filter;
 use flows::{Flows, Rewritten};
 use gateways::Gateways;
+pub use host_timeout::{HOST_TIMEOUT_FILE, restore_host_timeout};
 use links::{Links, Switch, Switches};
 use macs::{FdbQueue, Macs};
 use ranges::Ranges;
@@ -82,6 +84,8 @@ pub struct KernelConfig {
     pub port_prefix: &'static str,
     /// The file that lists the bridges joined to the default one, see [`crate::bridge_link`].
     pub bridge_links: PathBuf,
+    /// The file that records the host's own timeout for half-closed connections while services need a longer one.
+    pub host_timeout: PathBuf,
 }
 
 impl KernelConfig {
@@ -221,7 +225,7 @@ impl Kernel {
         kernel
             .start_part(Part::Gateways, |all| &all.gateways, gateways)
             .await?;
-        let flows = |context: Context| Flows::new(context.netlink, rewritten);
+        let flows = |context| Flows::new(context, rewritten);
         kernel
             .start_part(Part::Flows, |all| &all.flows, flows)
             .await?;
@@ -265,8 +269,10 @@ impl Kernel {
         field: fn(&Desired) -> &Versioned<R>,
     ) -> Result<(), StartError> {
         let rewritten = self.rewritten.clone();
-        self.start_part(part, field, |_| HostTable::new(rewritten))
-            .await
+        self.start_part(part, field, |context| {
+            HostTable::new(rewritten, context.config.host_timeout.clone())
+        })
+        .await
     }
 
     async fn start_part<R: Reconcile<Spec: Default + Send + Sync + 'static>>(

@@ -1,6 +1,7 @@
 //! The host's tables of policies, services and gateways. Only what changed is written, and what another program changes
 //! is put back. An object that the kernel refuses is closed, and all others stay in force.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +12,10 @@ use weft_desired::{Versioned, policy, service};
 
 use super::driver::{Outcome, Pace, Reconcile};
 use super::flows::Rewritten;
+use super::host_timeout::{self, restore_host_timeout};
 use super::refused::Refused;
 use super::rules::Rules;
-use crate::nftables::{self, Synced, TableWriter, conntrack};
+use crate::nftables::{self, Synced, TableWriter};
 
 /// The part for one table.
 pub(super) struct HostTable<R: Rules> {
@@ -24,12 +26,15 @@ pub(super) struct HostTable<R: Rules> {
     writer: TableWriter,
     /// Only the table of policies has one.
     interlock: Option<Interlock>,
+    /// Only the table of services uses it, see [`host_timeout`].
+    timeout_file: PathBuf,
     rewritten: Rewritten,
 }
 
 impl<R: Rules> HostTable<R> {
-    pub(super) fn new(rewritten: Rewritten) -> Self {
+    pub(super) fn new(rewritten: Rewritten, timeout_file: PathBuf) -> Self {
         Self {
+            timeout_file,
             rewritten,
             builder: R::Builder::default(),
             built: (0, None),
@@ -82,8 +87,11 @@ impl<R: Rules> Reconcile for HostTable<R> {
         if R::TABLE != policy::TABLE && matches!(synced, Ok(Synced::Updated | Synced::Repaired)) {
             self.rewritten.notify_one();
         }
-        if R::TABLE == service::TABLE && table.is_some() {
-            conntrack::keep_half_closed();
+        if R::TABLE == service::TABLE {
+            match table {
+                Some(_) => host_timeout::raise(&self.timeout_file),
+                None => restore_host_timeout(&self.timeout_file),
+            }
         }
         if let (Some(interlock), Some(_), Ok(_)) = (&mut self.interlock, table, &synced) {
             interlock.set(true);

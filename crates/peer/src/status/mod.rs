@@ -13,7 +13,7 @@ use weft_api::survey::{Located, Place};
 use weft_api::{ContainerId, gateway, restart, types as api};
 use weft_desired::policy::Labels;
 use weft_desired::service::Service;
-use weft_desired::{Desired, Part, Subject};
+use weft_desired::{Desired, Part, Subject, Tracker};
 use weft_dns::NameTable;
 use weft_gossip::{Kind, Revision};
 use weft_ipam::Allocator;
@@ -48,6 +48,11 @@ impl Peer {
     /// Whether the kernel has the present version of a part, or has refused it.
     pub fn is_applied(&self, part: Part) -> bool {
         self.kernel.is_current(part)
+    }
+
+    /// How full a table of tracked flows is, in percent.
+    pub fn tracking_percent(&self, tracker: Tracker) -> u8 {
+        self.kernel.tracking.get(&tracker).copied().unwrap_or(0)
     }
 
     /// Whether a name that is unknown may be known in a moment: this run has just begun, and expects peers.

@@ -21,6 +21,7 @@ use crate::links::{group_at, group_of, master_of, note_at, peer_namespace_of, pe
 use crate::netlink::attribute;
 use crate::netns::{NetNs, Tour};
 use crate::netns_lookup::Location;
+use crate::nftables::conntrack::{SweepError, Usage};
 use crate::nftables::{Batches, TableWriter};
 use crate::reconcile::backoff::RepairBackoff;
 use crate::reconcile::links::Switches;
@@ -80,6 +81,8 @@ pub(super) struct Container {
     pub(super) trouble: Option<String>,
     /// Whether the kernel refused its table of services at the last attempt.
     pub(super) is_table_refused: bool,
+    /// How full its table of tracked flows was at the last visit.
+    pub(super) tracking: Usage,
     /// When its namespace was entered last; `None` for a new container, whose attach may be waiting.
     pub(super) entered: Option<Instant>,
     /// When its link was first seen, and since when it is missing.
@@ -105,6 +108,7 @@ impl Container {
             services: Setting::new(port.index),
             trouble: None,
             is_table_refused: false,
+            tracking: Usage::default(),
             entered: None,
             appeared: Instant::now(),
             missing: None,
@@ -224,6 +228,7 @@ impl Container {
             return self.fail_settings(&error.to_string());
         }
         self.entered = Some(Instant::now());
+        self.tracking = Usage::read();
         if let Some(services) = self.services.due().cloned() {
             let written = self.client.write(&services, batches);
             self.is_table_refused = written.is_err();
@@ -272,6 +277,18 @@ impl Container {
             self.services
                 .note(Err(why.to_owned()), services.table.is_none());
         }
+    }
+
+    /// What is wrong with its connection tracking, as complete warnings.
+    pub(super) fn tracking_warnings(&self) -> impl Iterator<Item = String> {
+        let full = self
+            .tracking
+            .warning(&format!("the container {}", self.port.note));
+        let unlisted = self
+            .client
+            .lacks_netlink
+            .then(|| SweepError::NoNetlink.to_string());
+        full.into_iter().chain(unlisted)
     }
 
     /// Has its tracked flows follow the table of services that was written.

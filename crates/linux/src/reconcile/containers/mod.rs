@@ -19,7 +19,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
-use weft_desired::{self as desired, OtherLink, Ports, Report, Subject, Trouble, Versioned};
+use weft_desired::{
+    self as desired, OtherLink, Ports, Report, Subject, Tracker, Trouble, Versioned,
+};
 use weft_wire::Network;
 
 use super::driver::{Outcome, Pace, Reconcile, Reports, trouble};
@@ -49,6 +51,8 @@ pub(super) struct Containers {
     next_round: Instant,
     reported_ports: Ports,
     reported_links: BTreeMap<String, Vec<OtherLink>>,
+    /// The share of tracked flows that was reported last, in percent.
+    reported_tracking: u8,
 }
 
 /// What one namespace should hold. If it has several ports, the first stands for all.
@@ -139,6 +143,7 @@ impl Containers {
             next_round: Instant::now(),
             reported_ports: Ports::default(),
             reported_links: BTreeMap::new(),
+            reported_tracking: 0,
         }
     }
 
@@ -329,7 +334,7 @@ impl Containers {
         })
     }
 
-    /// Reports ports and other links if they changed; ports also after each list, by which the peer ends attaches that
+    /// Reports ports, other links and tracking if they changed; ports also after each list, by which the peer ends attaches that
     /// never made one.
     async fn report(&mut self, version: u64, is_listed: bool) {
         let names = |has: fn(&Container) -> bool| {
@@ -363,6 +368,17 @@ impl Containers {
             self.reported_links = links.clone();
             self.reports.send(Report::OtherLinks(links)).await;
         }
+        let fullest = self
+            .known
+            .values()
+            .map(|known| known.tracking.percent)
+            .max()
+            .unwrap_or(0);
+        if std::mem::replace(&mut self.reported_tracking, fullest) != fullest {
+            self.reports
+                .send(Report::Tracking(Tracker::Containers, fullest))
+                .await;
+        }
     }
 
     fn trouble(&self, namespaces: &BTreeMap<&str, Namespace>) -> Vec<Trouble> {
@@ -371,6 +387,12 @@ impl Containers {
             .values()
             .filter_map(|known| known.trouble.as_ref());
         let mut troubles: Vec<_> = interfaces.map(|why| trouble(Subject::Host, why)).collect();
+        let tracking: BTreeSet<_> = self
+            .known
+            .values()
+            .flat_map(Container::tracking_warnings)
+            .collect();
+        troubles.extend(tracking.iter().map(|why| trouble(Subject::Host, why)));
         troubles.extend(self.tables.troubles());
         for (first, namespace) in namespaces {
             let (routes, services) = match self.known.get(*first).filter(|known| known.is_present())

@@ -10,7 +10,8 @@ use weft_desired::service::{self, Builder};
 use weft_desired::{ServiceRules, Trouble};
 use weft_wire::Network;
 
-use crate::nftables::{self, Batches, Synced, TableWriter, conntrack};
+use crate::nftables::conntrack::{self, SweepError};
+use crate::nftables::{self, Batches, Synced, TableWriter};
 use crate::reconcile::refused::Refused;
 
 /// A table of services, and what it was built from.
@@ -88,6 +89,10 @@ pub(super) struct Client {
     has_written: bool,
     /// The services that its flows have yet to be compared with.
     unswept: Option<Arc<Services>>,
+    /// Whether the kernel cannot list its flows.
+    pub(super) lacks_netlink: bool,
+    /// Its own timeout for half-closed connections, while the table needs a longer one.
+    own_timeout: Option<u64>,
 }
 
 impl Client {
@@ -96,6 +101,8 @@ impl Client {
             writer: TableWriter::new(service::TABLE),
             has_written: false,
             unswept: None,
+            lacks_netlink: false,
+            own_timeout: None,
         }
     }
 
@@ -115,11 +122,14 @@ impl Client {
             .or_else(|| is_needed().then(|| Arc::new(service::idle_table())));
         let is_changed = self.writer.sync_shared(table.as_ref(), batches)? != Synced::Unchanged;
         // An earlier run may have ended between writing and sweeping.
-        if is_changed || table.is_some() && !self.has_written {
+        if is_changed || self.lacks_netlink || table.is_some() && !self.has_written {
             self.unswept = Some(services.clone());
         }
-        if table.is_some() && !std::mem::replace(&mut self.has_written, true) {
-            conntrack::keep_half_closed();
+        if table.is_some() {
+            self.has_written = true;
+            self.own_timeout = conntrack::raise_half_closed_timeout().or(self.own_timeout);
+        } else if let Some(own) = self.own_timeout.take() {
+            conntrack::restore_half_closed_timeout(own);
         }
         Ok(table.is_some())
     }
@@ -132,11 +142,13 @@ impl Client {
     pub(super) fn sweep(&mut self) {
         if let Some(services) = self.unswept.take() {
             let mut judge = None;
-            if let Err(error) = conntrack::sweep(|flow| {
+            let swept = conntrack::sweep(|flow| {
                 judge
                     .get_or_insert_with(|| ServiceFlows::new(&services.rules))
                     .is_stale(flow)
-            }) {
+            });
+            self.lacks_netlink = swept == Err(SweepError::NoNetlink) && services.table.is_some();
+            if let Err(SweepError::Refused(error)) = swept {
                 debug!(%error, "a container's flows are compared with its services at the next visit");
                 self.unswept = Some(services);
             }
@@ -151,5 +163,5 @@ fn has_connections(rules: &ServiceRules) -> bool {
         is_found |= flow.stage == Stage::Open && judge.is_balanced(flow);
         false
     });
-    is_found || listed.is_err()
+    is_found || matches!(listed, Err(SweepError::Refused(_)))
 }

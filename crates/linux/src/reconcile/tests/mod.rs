@@ -53,6 +53,7 @@ impl Host {
             vxlan_port: 6784,
             port_prefix: "weftpl",
             bridge_links: folder.path().join("joined"),
+            host_timeout: folder.path().join(HOST_TIMEOUT_FILE),
         };
         let mut started = Kernel::start(config.clone(), Default::default())
             .await
