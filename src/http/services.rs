@@ -114,6 +114,7 @@ async fn apply(
     check(&definition).map_err(Failure::bad)?;
     definition.service.addresses = addresses_of(&daemon, &definition.service).await?;
     let name = definition.service.name.clone();
+    let is_published = definition.publish.is_some();
     let floats = definition
         .publish
         .as_ref()
@@ -129,6 +130,10 @@ async fn apply(
             .await?;
     }
     sleep(if floats { PROBE_DELAY } else { PUBLISH_DELAY }).await;
+    let mut taken_ports = Vec::new();
+    if is_published && !floats {
+        taken_ports = ports_taken_elsewhere(&daemon, &name).await?;
+    }
     let find = move |view: &ServiceView| {
         let found = view
             .services
@@ -137,9 +142,29 @@ async fn apply(
         found.map(|one| status(one, view))
     };
     let found = daemon.examine(Peer::service_view, find).await?;
-    Ok(Json(found.ok_or_else(|| {
-        Failure::missing("it was removed meanwhile")
-    })?))
+    let mut found = found.ok_or_else(|| Failure::missing("it was removed meanwhile"))?;
+    found.info.trouble.extend(taken_ports);
+    Ok(Json(found))
+}
+
+/// The warnings of other hosts about their programs whose ports a service has just taken. A host that is slow to
+/// follow tells `weft check` later.
+async fn ports_taken_elsewhere(daemon: &Handle, service: &str) -> Result<Vec<String>, Failure> {
+    let begun = Instant::now();
+    loop {
+        let (_, answers) = diagnosis::ask(daemon, Peer::survey).await?;
+        let own = daemon.query(Peer::followed).await?;
+        let others = answers
+            .values()
+            .filter_map(|details| details.followed.as_ref());
+        if others.chain([&own]).all(|host| host.is_current) || begun.elapsed() > FOLLOW_DELAY {
+            let warnings = answers
+                .into_values()
+                .filter_map(|mut details| details.taken_ports.remove(service));
+            return Ok(warnings.flatten().collect());
+        }
+        sleep(FOLLOW_POLL).await;
+    }
 }
 
 /// The requested addresses, or else one per container address family; a service keeps those it had.

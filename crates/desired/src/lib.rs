@@ -78,6 +78,8 @@ pub struct Desired {
     pub containers: Versioned<Containers>,
     /// weft's address ranges, which no route of the host should overlap.
     pub ranges: Versioned<Vec<weft_api::Cidr>>,
+    /// The services that are published at the host's own addresses, on whose ports none of its programs should listen.
+    pub listeners: Versioned<Vec<Arc<service::Service>>>,
 }
 
 /// A field of [`Desired`].
@@ -94,11 +96,12 @@ pub enum Part {
     Flows,
     Containers,
     Ranges,
+    Listeners,
 }
 
 impl Part {
     /// All parts.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Links,
         Self::Filter,
         Self::FastDatapath,
@@ -109,6 +112,7 @@ impl Part {
         Self::Flows,
         Self::Containers,
         Self::Ranges,
+        Self::Listeners,
     ];
 }
 
@@ -126,6 +130,7 @@ impl Desired {
             Part::Flows => self.flows.version,
             Part::Containers => self.containers.version,
             Part::Ranges => self.ranges.version,
+            Part::Listeners => self.listeners.version,
         }
     }
 }

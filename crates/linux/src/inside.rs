@@ -32,6 +32,11 @@ pub async fn namespace_behind(port: &str) -> Option<NetNs> {
 /// # Errors
 /// The namespace cannot be entered, or `/proc` is not there.
 pub fn listeners(ns: &NetNs, protocol: Protocol) -> io::Result<Vec<SocketAddr>> {
+    run_in(ns, || own_listeners(protocol))?
+}
+
+/// As [`listeners`], in this thread's namespace.
+pub(crate) fn own_listeners(protocol: Protocol) -> io::Result<Vec<SocketAddr>> {
     let table = |family: &str| {
         let file = File::open(format!("/proc/thread-self/net/{protocol}{family}"))?;
         // The kernel lists the TCP sockets that listen before all others.
@@ -42,9 +47,7 @@ pub fn listeners(ns: &NetNs, protocol: Protocol) -> io::Result<Vec<SocketAddr>> 
         ))
     };
     // A kernel without IPv6 has no such table.
-    run_in(ns, || {
-        Ok([table("")?, table("6").unwrap_or_default()].concat())
-    })?
+    Ok([table("")?, table("6").unwrap_or_default()].concat())
 }
 
 /// Reads `0: 0100007F:1F90 00000000:0000 0A …`, where each word of the address is in the host's byte order.

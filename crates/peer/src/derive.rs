@@ -374,6 +374,9 @@ impl Peer {
         });
         if had_services {
             desired.services.set(of_host);
+            desired
+                .listeners
+                .set(self.services.published_at_own_addresses());
         }
         if had_gateways || self.objects.ever_had(Kind::Service) {
             desired.gateway_rules.set(gateway_rules);

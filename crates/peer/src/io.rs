@@ -190,6 +190,9 @@ pub struct Details {
     /// How far it has followed drains.
     #[serde(default)]
     pub followed: Option<Followed>,
+    /// The warnings about its programs whose ports are published, by service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub taken_ports: BTreeMap<String, Vec<String>>,
     /// Its containers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub containers: Option<Vec<Container>>,

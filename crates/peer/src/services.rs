@@ -48,6 +48,15 @@ impl Services {
         self.lost.values().flatten().min().copied()
     }
 
+    /// The services that this host publishes without a floating address.
+    pub(crate) fn published_at_own_addresses(&self) -> Vec<Arc<Service>> {
+        let published = self.published.iter();
+        published
+            .filter(|service| floating(service).is_none())
+            .cloned()
+            .collect()
+    }
+
     /// Gives up the hosts that have been waited for long enough; returns whether there are any.
     pub(crate) fn expire(&mut self, now: Instant) -> bool {
         self.lost
@@ -263,7 +272,26 @@ impl Peer {
                 trouble.push(format!("it is closed for {clients}: {why}"));
             }
         }
+        trouble.extend(
+            self.taken_ports()
+                .remove(&service.spec().name)
+                .into_iter()
+                .flatten(),
+        );
         trouble
+    }
+
+    /// The warnings about programs of this host whose ports are published, by service.
+    pub(crate) fn taken_ports(&self) -> BTreeMap<String, Vec<String>> {
+        let nickname = &self.mesh.info().nickname;
+        let mut warnings = BTreeMap::<_, Vec<_>>::new();
+        for (service, why) in self.kernel.object_troubles(Part::Listeners) {
+            warnings
+                .entry(service.to_owned())
+                .or_default()
+                .push(format!("on {nickname}, {why}"));
+        }
+        warnings
     }
 
     /// What is wrong with a service's way in.
@@ -324,7 +352,7 @@ impl Peer {
             .filter(is_out)
             .flat_map(|one| &one.addresses);
         Followed {
-            is_current: [Part::Containers, Part::Services]
+            is_current: [Part::Containers, Part::Services, Part::Listeners]
                 .into_iter()
                 .all(|part| self.kernel.is_current(part)),
             out_of_service: out.copied().take(MAX_OUT_OF_SERVICE).collect(),

@@ -225,6 +225,7 @@ impl Peer {
                     asker,
                     Details {
                         followed,
+                        taken_ports: self.taken_ports(),
                         ..Details::default()
                     },
                     now,

@@ -181,7 +181,8 @@ impl World {
             | Part::FastDatapath
             | Part::Services
             | Part::Flows
-            | Part::Ranges => {}
+            | Part::Ranges
+            | Part::Listeners => {}
         }
         None
     }

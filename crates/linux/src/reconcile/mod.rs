@@ -3,7 +3,7 @@
 //! ```text
 //!                  ┌─▶ links ───── bridges ──┬─▶ containers
 //!   Kernel::set ───┼─▶ fast datapath ─ VXLAN ┴─▶ MACs ◀── Kernel::place
-//!                  └─▶ filter, three tables, gateways, flows, ranges   all of them ──▶ Report
+//!                  └─▶ filter, three tables, gateways, flows, checks   all of them ──▶ Report
 //! ```
 //!
 //! Each part implements `Reconcile`, and one loop in `driver` runs it. Each has a thread of its own, because the kernel
@@ -20,6 +20,7 @@ mod gateways;
 mod host_timeout;
 mod link_cache;
 mod links;
+mod listeners;
 mod macs;
 mod ranges;
 mod refused;
@@ -60,6 +61,7 @@ use flows::{Flows, Rewritten};
 use gateways::Gateways;
 pub use host_timeout::{HOST_TIMEOUT_FILE, restore_host_timeout};
 use links::{Links, Switch, Switches};
+use listeners::Listeners;
 use macs::{FdbQueue, Macs};
 use ranges::Ranges;
 use rules::Rules;
@@ -231,6 +233,9 @@ impl Kernel {
             .await?;
         kernel
             .start_part(Part::Ranges, |all| &all.ranges, Ranges)
+            .await?;
+        kernel
+            .start_part(Part::Listeners, |all| &all.listeners, |_| Listeners)
             .await?;
         kernel
             .start_part(
