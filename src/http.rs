@@ -27,6 +27,7 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+use weft_api::service::ServiceStatuses;
 use weft_api::{ContainerId, Report, restart, routes, types as api};
 use weft_peer::{Failure, FailureKind, Now, Origin, Peer, Pending};
 use weft_router::Psk;
@@ -260,7 +261,9 @@ async fn brief(State(daemon): State<Handle>) -> Reply<Json<Overview>> {
     Ok(Json(Overview::new(
         report(&daemon).await?,
         diagnosis::containers(state()).await?.0,
-        services::list(state()).await?.0,
+        ServiceStatuses {
+            services: services::statuses(&daemon).await?,
+        },
         gateways::list(state()).await?.0,
         policies::policies(state()).await?.0,
     )))
@@ -268,7 +271,7 @@ async fn brief(State(daemon): State<Handle>) -> Reply<Json<Overview>> {
 
 async fn metrics(State(daemon): State<Handle>, headers: HeaderMap) -> Reply<Response> {
     let deployed = Deployed {
-        services: services::list(State(daemon.clone())).await?.0.services,
+        services: services::statuses(&daemon).await?,
         gateways: gateways::list(State(daemon.clone())).await?.0.gateways,
         denied: policies::denied_totals(&daemon).await?,
     };

@@ -80,6 +80,26 @@ pub struct Publication {
     pub interface: Option<String>,
 }
 
+/// A [`Definition`] or a [`ServiceStatus`] with the service's [`Options`]. As JSON it has the keys of both.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WithOptions<T> {
+    /// The options. They come first, to take their keys before `service` refuses those that it does not know.
+    #[serde(flatten)]
+    pub options: Options,
+    /// The definition or status.
+    #[serde(flatten)]
+    pub service: T,
+}
+
+/// The settings of a service that have defaults. A host of release 0.2.0 ignores a service that has any.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Options {
+    /// The subnets of the clients that its published ports admit. Empty = all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub publish_from: Vec<Cidr>,
+}
+
 /// A port of a service, and the one that its containers listen on. As text: `80`, `80:8080`, `53/udp`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -191,6 +211,20 @@ pub struct ServiceStatus {
 pub struct ServiceStatuses {
     /// Sorted by name.
     pub services: Vec<ServiceStatus>,
+}
+
+/// [`ServiceStatuses`] with the services' options.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ServicesWithOptions {
+    /// Sorted by name.
+    pub services: Vec<WithOptions<ServiceStatus>>,
+}
+
+impl From<Vec<WithOptions<ServiceStatus>>> for ServicesWithOptions {
+    fn from(services: Vec<WithOptions<ServiceStatus>>) -> Self {
+        Self { services }
+    }
 }
 
 /// `PUT /backend`: overrides what an engine says of the health of a local container.

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::routing::{delete, get, put};
 use axum::{Json, Router};
 use tokio::time::{Instant, sleep};
+use weft_api::service::WithOptions;
 use weft_api::survey::Silence;
 use weft_api::{Cidr, ContainerId, routes, service as api};
 use weft_desired::policy::Labels;
@@ -42,11 +43,24 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::SERVICE_CLIENT, get(client))
 }
 
-pub(super) async fn list(State(daemon): State<Handle>) -> Reply<Json<api::ServiceStatuses>> {
+async fn list(State(daemon): State<Handle>) -> Reply<Json<api::ServicesWithOptions>> {
+    let all = |view: &ServiceView| {
+        Vec::from_iter(view.services.iter().map(|one| with_options(one, view)))
+    };
+    Ok(Json(daemon.examine(Peer::service_view, all).await?.into()))
+}
+
+/// The status of all services.
+pub(super) async fn statuses(daemon: &Handle) -> Result<Vec<api::ServiceStatus>, Failure> {
     let all = |view: &ServiceView| view.services.iter().map(|one| status(one, view)).collect();
-    Ok(Json(api::ServiceStatuses {
-        services: daemon.examine(Peer::service_view, all).await?,
-    }))
+    daemon.examine(Peer::service_view, all).await
+}
+
+fn with_options(state: &ServiceState, view: &ServiceView) -> WithOptions<api::ServiceStatus> {
+    WithOptions {
+        options: state.service.options().clone(),
+        service: status(state, view),
+    }
 }
 
 fn status(state: &ServiceState, view: &ServiceView) -> api::ServiceStatus {
@@ -109,8 +123,9 @@ fn selected<'a>(service: &'a Service, view: &'a ServiceView) -> impl Iterator<It
 
 async fn apply(
     State(daemon): State<Handle>,
-    Body(mut definition): Body<api::Definition>,
-) -> Reply<Json<api::ServiceStatus>> {
+    Body(request): Body<WithOptions<api::Definition>>,
+) -> Reply<Json<WithOptions<api::ServiceStatus>>> {
+    let mut definition = request.service;
     check(&definition).map_err(Failure::bad)?;
     definition.service.addresses = addresses_of(&daemon, &definition.service).await?;
     let name = definition.service.name.clone();
@@ -119,7 +134,9 @@ async fn apply(
         .publish
         .as_ref()
         .is_some_and(|it| it.address.is_some());
-    let service = Service::new(definition).map_err(Failure::bad)?;
+    let service = Service::new(definition)
+        .map_err(Failure::bad)?
+        .with_options(request.options);
     daemon
         .command(|peer, now| peer.apply_service(service, now))
         .await?;
@@ -139,11 +156,11 @@ async fn apply(
             .services
             .iter()
             .find(|one| one.service.spec().name == name);
-        found.map(|one| status(one, view))
+        found.map(|one| with_options(one, view))
     };
     let found = daemon.examine(Peer::service_view, find).await?;
     let mut found = found.ok_or_else(|| Failure::missing("it was removed meanwhile"))?;
-    found.info.trouble.extend(taken_ports);
+    found.service.info.trouble.extend(taken_ports);
     Ok(Json(found))
 }
 

@@ -5,7 +5,7 @@ use hyper::Method;
 use super::{Called, Client, NOTHING, unless_older};
 use crate::service::{
     Definition, HealthSet, Service, ServiceInfo, ServiceStatus, ServiceStatuses, Services,
-    SetHealth,
+    ServicesWithOptions, SetHealth, WithOptions,
 };
 use crate::{ContainerId, routes};
 
@@ -27,6 +27,19 @@ impl Client {
 
     /// As [`Self::apply_service`], with what it publishes.
     pub async fn define_service(&self, service: &Definition) -> Called<ServiceStatus> {
+        self.ask_peers(Method::PUT, routes::SERVICES, service).await
+    }
+
+    /// As [`Self::service_statuses`], with their options.
+    pub async fn services_with_options(&self) -> Called<ServicesWithOptions> {
+        self.get(routes::SERVICES).await
+    }
+
+    /// As [`Self::define_service`], with its options.
+    pub async fn define_service_with_options(
+        &self,
+        service: &WithOptions<Definition>,
+    ) -> Called<WithOptions<ServiceStatus>> {
         self.ask_peers(Method::PUT, routes::SERVICES, service).await
     }
 

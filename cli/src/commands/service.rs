@@ -5,7 +5,9 @@ use std::net::IpAddr;
 use anyhow::ensure;
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
-use weft_api::service::{DRAINED, Definition, Port, Publication, Service, ServiceStatus};
+use weft_api::service::{
+    DRAINED, Definition, Options, Port, Publication, Service, ServiceStatus, WithOptions,
+};
 use weft_engines::attach::health::set_health;
 
 use crate::caller::{Caller, Done, Missing};
@@ -36,7 +38,7 @@ pub enum ServiceCommand {
         name: String,
     },
     /// Add or replace a service
-    Add(AddServiceArgs),
+    Add(Box<AddServiceArgs>),
     /// Remove services
     #[command(visible_alias = "rm", alias = "delete")]
     Remove {
@@ -77,6 +79,9 @@ pub struct AddServiceArgs {
     /// Host that publishes; repeatable, in order of preference [default: all]
     #[arg(long, value_name = "HOST", value_delimiter = ',', requires = "publish")]
     pub publish_host: Vec<String>,
+    /// Subnet of the clients that the published ports admit; repeatable [default: all]
+    #[arg(long, value_name = "CIDR", value_delimiter = ',', requires = "publish")]
+    pub publish_from: Vec<Cidr>,
     /// Publish on this floating address of the hosts' LAN, instead of their own
     #[arg(long, value_name = "IP", requires = "publish")]
     pub publish_address: Option<IpAddr>,
@@ -107,10 +112,13 @@ pub(super) async fn run(caller: &mut Caller, what: ServiceCommand) -> Done {
                 address: args.publish_address,
                 interface: args.publish_interface,
             });
-            let added = caller
-                .client
-                .define_service(&Definition { service, publish })
-                .await?;
+            let mut options = Options::default();
+            options.publish_from = args.publish_from;
+            let request = WithOptions {
+                options,
+                service: Definition { service, publish },
+            };
+            let added = caller.client.define_service_with_options(&request).await?;
             Missed::note(caller, "services").await;
             let added = [added];
             caller.list(&added, &table(&added))
@@ -146,13 +154,15 @@ async fn drain(caller: &mut Caller, container: &str, health: Option<&str>) -> Do
 }
 
 pub(super) async fn list(caller: &mut Caller) -> Done {
-    let services = caller.client.service_statuses().await?.services;
+    let services = caller.client.services_with_options().await?.services;
     caller.list(&services, &table(&services))
 }
 
 async fn show(caller: &mut Caller, name: &str) -> Done {
-    let all = caller.client.service_statuses().await?.services;
-    let found = all.into_iter().find(|one| one.info.service.name == name);
+    let all = caller.client.services_with_options().await?.services;
+    let found = all
+        .into_iter()
+        .find(|one| one.service.info.service.name == name);
     let missing =
         format!("there is no service {name}: `weft service list` lists the existing ones");
     let found = found.ok_or(Missing(missing))?;
@@ -164,7 +174,7 @@ async fn show(caller: &mut Caller, name: &str) -> Done {
     };
     let backends = Table::new(
         &["BACKEND", "ADDRESS", "HOST"],
-        found.info.backends.iter().map(row),
+        found.service.info.backends.iter().map(row),
     );
     let tables = [table(std::slice::from_ref(&found)), backends];
     let with_headings = caller.output.is_terminal();
@@ -173,16 +183,21 @@ async fn show(caller: &mut Caller, name: &str) -> Done {
     })
 }
 
-fn table(services: &[ServiceStatus]) -> Table {
+fn table(services: &[WithOptions<ServiceStatus>]) -> Table {
     let headings = &["NAME", "ADDRESS", "PORTS", "SELECTOR", "BACKENDS"];
     let rows = services.iter();
     Table::with_notes(
         headings,
-        rows.map(|one| (row(one), one.info.trouble.clone())),
+        rows.map(|one| {
+            (
+                row(&one.service, &one.options),
+                one.service.info.trouble.clone(),
+            )
+        }),
     )
 }
 
-fn row(status: &ServiceStatus) -> Vec<String> {
+fn row(status: &ServiceStatus, options: &Options) -> Vec<String> {
     let (info, service) = (&status.info, &status.info.service);
     let addresses = service.addresses.iter().map(|cidr| cidr.addr());
     let labels = service.labels.iter().map(|(k, v)| format!("{k}={v}"));
@@ -194,7 +209,14 @@ fn row(status: &ServiceStatus) -> Vec<String> {
             (None, _) if publish.hosts.is_empty() => "every host".to_owned(),
             (None, _) => publish.hosts.join(","),
         };
-        format!("published as {} on {place}", joined(&publish.ports, " "))
+        let clients = match options.publish_from.as_slice() {
+            [] => String::new(),
+            subnets => format!(" for {}", joined(subnets, ",")),
+        };
+        format!(
+            "published as {} on {place}{clients}",
+            joined(&publish.ports, " ")
+        )
     });
     let mut row = vec![
         service.name.clone(),
@@ -222,7 +244,7 @@ mod tests {
         let info = json!([{
             "service": service, "since": 1, "backends": ["10.32.0.1", "fd57::1"], "trouble": ["it is slow"],
         }]);
-        let infos: Vec<ServiceStatus> = serde_json::from_value(info).unwrap();
+        let infos: Vec<WithOptions<ServiceStatus>> = serde_json::from_value(info).unwrap();
         assert_eq!(
             table(&infos).text(false),
             "web  10.32.0.9 fd57::9  80:8080/tcp  app=web  1 container\n  it is slow\n"

@@ -176,8 +176,10 @@ impl HostFlows {
                 let is_at = at.map_or(!asked.is_loopback() && !ingress.contains(asked), |at| {
                     at == asked
                 });
-                let is_at =
-                    is_at && own.contains(&asked) && asked.is_ipv4() == ingress.addr().is_ipv4();
+                let is_at = is_at
+                    && own.contains(&asked)
+                    && asked.is_ipv4() == ingress.addr().is_ipv4()
+                    && service.admits(flow.client);
                 Some((
                     *service,
                     port(flow, service.published_ports()).filter(|_| is_at)?,

@@ -13,6 +13,7 @@ use weft_api::service as api;
 pub struct Service {
     spec: api::Service,
     publication: Option<api::Publication>,
+    options: api::Options,
 }
 
 /// Why a service is invalid.
@@ -59,8 +60,33 @@ impl Service {
         }
         match publication.as_ref().and_then(|it| it.address) {
             Some(addr) if of_family(addr.is_ipv4()) == 0 => Err(ServiceError::Family(addr)),
-            _ => Ok(Self { spec, publication }),
+            _ => Ok(Self {
+                spec,
+                publication,
+                options: api::Options::default(),
+            }),
         }
+    }
+
+    /// Gives it these options.
+    #[must_use]
+    pub fn with_options(mut self, mut options: api::Options) -> Self {
+        for subnet in &mut options.publish_from {
+            *subnet = subnet.subnet();
+        }
+        self.options = options;
+        self
+    }
+
+    /// Its options.
+    pub fn options(&self) -> &api::Options {
+        &self.options
+    }
+
+    /// Whether its published ports admit a client with this address.
+    pub(crate) fn admits(&self, client: IpAddr) -> bool {
+        let subnets = &self.options.publish_from;
+        subnets.is_empty() || subnets.iter().any(|subnet| subnet.contains(client))
     }
 
     /// The fail-closed substitute for this service, if the kernel refuses its rules. It refuses every connection.

@@ -218,6 +218,8 @@ fn publish(
         let name = versioned(&format!("published_{}", service.spec().name), ip);
         let backends = balance(service, &rules.reached, &rules.lost).backends;
         table.add_chain(name.clone(), chain(ip, &ports, &backends));
+        let clients = versioned(&format!("clients_{}", service.spec().name), ip);
+        table.add_chain(clients.clone(), admit(service, ip, name));
         let to = |rule: Rule, field: fn(Ip) -> Field| match at {
             Some(addr) => rule.eq(field(ip), addr),
             None => rule
@@ -226,8 +228,7 @@ fn publish(
         };
         for port in &ports {
             let new = to(of(port).eq(Field::Dport, port.port), Field::Daddr);
-            let new = new.eq(Field::DaddrType, LOCAL);
-            arrive.push(new.set_mark_bits(TO_CONTAINERS).goto(name.clone()));
+            arrive.push(new.eq(Field::DaddrType, LOCAL).jump(clients.clone()));
             let translated = to(
                 of(port)
                     .ip(ip)
@@ -249,6 +250,25 @@ fn publish(
         Chain::nat(Hook::Postrouting, SOURCE_PRIORITY, leave),
     );
     arrive
+}
+
+/// The chain that passes the clients that a service admits on to the chain `published`. To all others the port is the
+/// host's own.
+fn admit(service: &Service, ip: Ip, published: Name) -> Chain {
+    let subnets = &service.options().publish_from;
+    let mut clients: Vec<Rule> = subnets
+        .iter()
+        .filter(|subnet| Ip::of(subnet.addr()) == ip)
+        .map(|subnet| Rule::new().in_subnet(Field::Saddr, *subnet))
+        .collect();
+    if subnets.is_empty() {
+        clients.push(Rule::new().ip(ip));
+    }
+    Chain::new(
+        clients
+            .into_iter()
+            .map(|rule| rule.set_mark_bits(TO_CONTAINERS).goto(published.clone())),
+    )
 }
 
 const RETRY: &str = "retry";

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use weft_api::Cidr;
-use weft_api::service::Definition;
+use weft_api::service::{Definition, WithOptions};
 use weft_desired::service::Service;
 use weft_dns::{Domain, FixedNames, Name};
 use weft_gossip::Kind;
@@ -25,11 +25,16 @@ impl Object for Service {
             service: self.spec().clone(),
             publish: self.publication().cloned(),
         };
-        serde_json::to_string(&definition).unwrap_or_default()
+        let whole = WithOptions {
+            options: self.options().clone(),
+            service: definition,
+        };
+        serde_json::to_string(&whole).unwrap_or_default()
     }
 
     fn decode(manifest: &str) -> Option<Self> {
-        Self::new(serde_json::from_str(manifest).ok()?).ok()
+        let WithOptions { options, service } = serde_json::from_str(manifest).ok()?;
+        Some(Self::new(service).ok()?.with_options(options))
     }
 
     fn addresses(&self) -> Vec<Cidr> {
