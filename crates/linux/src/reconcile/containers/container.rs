@@ -77,8 +77,8 @@ pub(super) struct Container {
     pub(super) other_links: Vec<OtherLink>,
     pub(super) routes: Setting<Routes>,
     pub(super) services: Setting<Arc<Services>>,
-    /// What is wrong with the interface, as a complete warning.
-    pub(super) trouble: Option<String>,
+    /// Since when something is wrong with the interface, and what, as a complete warning.
+    trouble: Option<(Instant, String)>,
     /// Whether the kernel refused its table of services at the last attempt.
     pub(super) is_table_refused: bool,
     /// How full its table of tracked flows was at the last visit.
@@ -125,7 +125,10 @@ impl Container {
     /// Notes what the host's end is now.
     pub(super) fn follow(&mut self, port: Option<Port>) {
         let Some(port) = port else {
-            self.missing.get_or_insert_with(Instant::now);
+            if self.missing.is_none() {
+                self.missing = Some(Instant::now());
+                self.trouble = None;
+            }
             return;
         };
         self.missing = None;
@@ -312,9 +315,9 @@ impl Container {
             return self.lacks("it is being changed repeatedly");
         }
         let port = name.to_owned();
-        self.trouble = None;
         match restore(host, there, &Place { port, index, mtu }).await {
             Ok(restored) => {
+                self.trouble = None;
                 if let Some(restored) = restored.as_ref().filter(|it| !it.missed.is_empty()) {
                     self.backoff.note(name, now);
                     info!(
@@ -390,9 +393,19 @@ impl Container {
             .as_ref()
             .map_or("interface", |whole| &whole.ifname);
         let note = &self.port.note;
-        self.trouble = Some(format!(
-            "the {ifname} of the container {note} is not as it should be: {why}"
-        ));
+        let warning = format!("the {ifname} of the container {note} is not as it should be: {why}");
+        let since = self
+            .trouble
+            .take()
+            .map_or_else(Instant::now, |(since, _)| since);
+        self.trouble = Some((since, warning));
+    }
+
+    /// What has been wrong with its interface for longer than a detach or the end of a container could explain: both take
+    /// the interface apart before the router is told.
+    pub(super) fn trouble(&self) -> Option<&str> {
+        let (since, warning) = self.trouble.as_ref()?;
+        (since.elapsed() >= DETACHING).then_some(warning)
     }
 }
 

@@ -382,11 +382,8 @@ impl Containers {
     }
 
     fn trouble(&self, namespaces: &BTreeMap<&str, Namespace>) -> Vec<Trouble> {
-        let interfaces = self
-            .known
-            .values()
-            .filter_map(|known| known.trouble.as_ref());
-        let mut troubles: Vec<_> = interfaces.map(|why| trouble(Subject::Host, why)).collect();
+        let interfaces = self.known.values().filter_map(Container::trouble);
+        let mut troubles: Vec<_> = interfaces.map(|why| trouble(Subject::Host, &why)).collect();
         let tracking: BTreeSet<_> = self
             .known
             .values()

@@ -103,30 +103,52 @@ fn a_container_that_takes_the_port_name_of_another_gets_the_table() {
 }
 
 #[test]
+fn a_link_that_a_slow_detach_has_deleted_is_no_trouble() {
+    in_namespace(async |netlink, _| {
+        let mut host = Host::start().await;
+        let guest = Guest::new();
+        attach(&guest.ns, &full_spec()).await.unwrap();
+        bind(&mut host, &[END], None).await;
+        until("checked", async || !host.ports().restorable.is_empty()).await;
+        netlink.del_link(END).await.unwrap();
+        until("gone", async || host.ports().present.is_empty()).await;
+        // Longer than a link takes to be replaced, and shorter than a detach may take.
+        sleep(Duration::from_millis(300)).await;
+        bind(&mut host, &[] as &[&str], None).await;
+        let reports = host.reports.lock().unwrap();
+        let is_trouble = |report: &&Report| matches!(report, Report::Applied(applied) if !applied.trouble.is_empty());
+        assert_eq!(reports.iter().find(is_trouble), None);
+    });
+}
+
+/// An interface with everything that can be restored.
+fn full_spec() -> AttachSpec {
+    AttachSpec {
+        bridge: BRIDGE.to_owned(),
+        host_ifname: END.to_owned(),
+        ifname: "ethwe".to_owned(),
+        mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 1]),
+        addresses: vec![
+            ([10, 32, 0, 1].into(), 12),
+            ("fd00::1".parse().unwrap(), 64),
+        ],
+        mtu: 1376,
+        trains: true,
+        multicast_route: true,
+        dns: Some([169, 254, 67, 83].into()),
+        bandwidth: Some(80_000_000),
+        routes: Vec::new(),
+        note: "netns:c1".to_owned(),
+        reflect: false,
+    }
+}
+
+#[test]
 fn a_container_gets_back_what_it_was_given_and_keeps_the_rest() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
         let guest = Guest::new();
-        let ns = &guest.ns;
-        let spec = AttachSpec {
-            bridge: BRIDGE.to_owned(),
-            host_ifname: END.to_owned(),
-            ifname: "ethwe".to_owned(),
-            mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 1]),
-            addresses: vec![
-                ([10, 32, 0, 1].into(), 12),
-                ("fd00::1".parse().unwrap(), 64),
-            ],
-            mtu: 1376,
-            trains: true,
-            multicast_route: true,
-            dns: Some([169, 254, 67, 83].into()),
-            bandwidth: Some(80_000_000),
-            routes: Vec::new(),
-            note: "netns:c1".to_owned(),
-            reflect: false,
-        };
-        attach(ns, &spec).await.unwrap();
+        attach(&guest.ns, &full_spec()).await.unwrap();
         bind(&mut host, &[END], None).await;
         let sh = |line: &str| guest.sh(line);
         let shown = || {
@@ -188,7 +210,9 @@ fn a_container_gets_back_what_it_was_given_and_keeps_the_rest() {
             sleep(Duration::from_millis(50)).await;
         }
         assert!(sh("ip -o addr show dev ethwe").contains("192.0.2.1/24"));
-        crate::attach::detach(ns, "ethwe", None).await.unwrap();
+        crate::attach::detach(&guest.ns, "ethwe", None)
+            .await
+            .unwrap();
         bind(&mut host, &[END; 0], None).await;
         while !host.ports().restorable.is_empty() {
             sleep(Duration::from_millis(50)).await;
