@@ -126,14 +126,16 @@ fn flood(rate: &str, send: impl FnMut(u64)) {
 /// backlog would grow for as long as it is worked off. Returns the number of those sent.
 fn paced(rate: f64, mut over: impl FnMut() -> bool, mut send: impl FnMut(u64)) -> u64 {
     let mut sent = 0;
+    let mut earned = 0.0;
     let mut last = Instant::now();
     while !over() {
         thread::sleep(Duration::from_millis(1));
         let elapsed = mem::replace(&mut last, Instant::now()).elapsed();
-        // As a u64 the number of those that are due.
-        let due = (elapsed.min(LONGEST_TURN).as_secs_f64() * rate).ceil() as u64;
-        (sent..sent + due).for_each(&mut send);
-        sent += due;
+        // Fractions carry over, or a slow flood would send one in every turn.
+        earned += elapsed.min(LONGEST_TURN).as_secs_f64() * rate;
+        let due = earned as u64;
+        (sent..due).for_each(&mut send);
+        sent = due;
     }
     sent
 }
@@ -151,4 +153,14 @@ fn a_flood_does_not_make_up_for_what_the_machine_could_not_send() {
         },
     );
     assert!(sent <= 5 * 20, "{sent}");
+}
+
+#[test]
+fn a_slow_flood_keeps_to_its_rate() {
+    let (mut turns, begun) = (0..100, Instant::now());
+    let sent = paced(100.0, || turns.next().is_none(), |_| {});
+    assert!(
+        (1..=begun.elapsed().as_millis() / 10).contains(&sent.into()),
+        "{sent}"
+    );
 }
