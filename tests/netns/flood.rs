@@ -37,6 +37,7 @@ pub(super) fn perform(task: &[&str]) {
     match task {
         ["queries", to, rate] => queries(to, rate),
         ["asks", to, rate, from] => asks(to, rate, from),
+        ["flows", count] => flows(count.parse().unwrap()),
         ["macs", link, rate] => macs(link, rate),
         ["claims", link, addr] => claims(link, addr.parse().unwrap()),
         unknown => panic!("no such flood: {unknown:?}"),
@@ -65,6 +66,17 @@ fn asks(to: &str, rate: &str, from: &str) {
         let query = [&head[..], name.as_bytes(), &[0, 1, 0, 1]].concat();
         let _ = socket.send_to(&query, (to, 53));
     });
+}
+
+/// So many UDP flows over the loopback interface, as fast as they can be made.
+fn flows(count: u32) {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
+    let port = socket.local_addr().unwrap().port();
+    report("ready");
+    for number in 0..count {
+        let to = Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + number);
+        socket.send_to(&[], (to, port)).unwrap();
+    }
 }
 
 /// One question, a record whose data is a chain of pointers, and records that are named by the chain's end.

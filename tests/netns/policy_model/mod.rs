@@ -16,7 +16,7 @@ use std::env;
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
-use weft_desired::policy::{Container, Namespaces, Packet, Verdict, compile};
+use weft_desired::policy::{Container, Namespaces, Packet, Verdict, admit, compile};
 
 use self::model::{ClusterPolicy, Dice, End, Pod, Policy, allows};
 use super::probes::PORTS;
@@ -231,14 +231,88 @@ fn the_kernel_gives_the_verdicts_of_the_model() {
         if step >= 4 {
             world.change_cluster(&mut dice);
         }
-        let items: Vec<_> = world.manifests().collect();
-        let list = json!({ "apiVersion": "v1", "kind": "List", "items": items });
-        sh(&lab, &host, &format!("echo '{list}' | weft policy apply -"));
+        apply(&lab, &host, &world);
         let changed = dice.below(PODS);
         world.pods[changed] = dice.pod();
         attach(&lab, changed, &world.pods[changed]);
         agree(&world, &mut probers, &format!("seed {seed}, step {step}"));
     }
+
+    let names = lab.ok("host1", &["weft", "policy", "list"]);
+    let names = names.lines().filter_map(|line| line.split(' ').next());
+    sh(
+        &lab,
+        "host1",
+        &format!("weft policy remove {}", Vec::from_iter(names).join(" ")),
+    );
+    world.of_cluster.clear();
+    world.policies = Policy::largest(addresses(0), |policy| {
+        admit([&policy.manifest("p0")]).is_ok()
+    });
+    apply(&lab, "host1", &world);
+    agree(&world, &mut probers, "with the largest policies");
+}
+
+#[test]
+fn the_largest_services_and_gateways_fit_the_kernel() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("largest", 1, 2, &[]);
+    let _server = lab.helper("c2", &["service-serve"]);
+    let backend = lab.ok(
+        "host1",
+        &["weft", "attach", "--label", "app=web", "netns:c2"],
+    );
+    let (service, gateway) = ("s".repeat(63), "g".repeat(40));
+    add_largest(&lab, |size| {
+        let ports = (1..=size).map(|port| format!(" --port {port}:8080 --publish {port}"));
+        format!(
+            "weft service add {service} --label app=web --address 10.32.7.9/12{}",
+            String::from_iter(ports)
+        )
+    });
+    sh(&lab, "host1", "ip route add default dev eth0");
+    add_largest(&lab, |size| {
+        let subnets =
+            (0..size).map(|number| format!(" --to {}.{}.0.0/16", 1 + number / 256, number % 256));
+        format!(
+            "weft gateway add {gateway} --host host1{}",
+            String::from_iter(subnets)
+        )
+    });
+    for (client, to) in [("c1", "10.32.7.9:1"), ("host1", "198.18.0.1:1")] {
+        eventually(&format!("{client} is served"), SOON, || {
+            let answer = lab.task(client, &["service-call", to, "1"]).concat();
+            ensure(answer.starts_with(backend.trim()), answer)
+        });
+    }
+    eventually("nothing is wrong", SOON, || {
+        let checked = lab.exec("host1", &["weft", "check"]);
+        ensure(checked.code == Some(0), checked.printed)
+    });
+}
+
+/// Runs the command that adds an object with the largest size that is not refused as too long.
+fn add_largest(lab: &Lab, command: impl Fn(usize) -> String) {
+    let sizes: Vec<usize> = (1..1024).collect();
+    let fitting = sizes.partition_point(|size| {
+        let added = lab.exec("host1", &["sh", "-c", &command(*size)]);
+        assert!(
+            added.code == Some(0) || added.said.contains("split it"),
+            "{added:?}"
+        );
+        added.code == Some(0)
+    });
+    assert!((40..sizes.len()).contains(&fitting), "{fitting}");
+    sh(lab, "host1", &command(fitting));
+}
+
+/// Applies all policies of the world on a host.
+fn apply(lab: &Lab, host: &str, world: &World) {
+    let items: Vec<_> = world.manifests().collect();
+    let list = json!({ "apiVersion": "v1", "kind": "List", "items": items });
+    sh(lab, host, &format!("echo '{list}' | weft policy apply -"));
 }
 
 /// Waits until every prober reports what the model says.

@@ -2,6 +2,7 @@
 //! weft's code.
 
 mod cluster;
+mod largest;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,0 +1,96 @@
+//! The edge between weft and its host: a feature opens what it promises, and changes nothing else.
+//!
+//! `tests/edge/edge.py` probes the host from all sides. `cargo xtask edge` runs it with real Docker and ufw.
+
+use super::services::{calls, come_to};
+use super::support::{Lab, SOON, ensure, eventually, possible};
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/edge/edge.py");
+
+fn probe_the_edge(firewall: &str) {
+    let lab = Lab::bare("edge", 1, 0);
+    let printed = lab.ok("host1", &["/usr/bin/python3", SCRIPT, firewall]);
+    assert!(printed.ends_with("edge: 4 passed, 0 failed\n"), "{printed}");
+}
+
+#[test]
+fn a_host_that_did_not_forward_forwards_only_what_each_feature_promises() {
+    if !possible() {
+        return;
+    }
+    probe_the_edge("open");
+}
+
+#[test]
+fn a_firewall_that_drops_by_default_admits_only_what_each_feature_promises() {
+    if !possible() {
+        return;
+    }
+    probe_the_edge("closed");
+}
+
+#[test]
+fn a_published_port_admits_only_its_clients_and_names_the_program_that_had_it() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::up("taken", 3, 1, &[]);
+    let _servers = ["c1", "host2"].map(|place| lab.helper(place, &["service-serve"]));
+    let backend = lab.ok(
+        "host1",
+        &["weft", "attach", "--label", "app=web", "netns:c1"],
+    );
+    let add = "weft service add web --port 8080 --label app=web --publish 8080 --publish-from 198.18.0.3/32";
+    let added = lab.ok("host1", &["sh", "-c", add]);
+    let warning = "on host2, a program listens on 8080/tcp";
+    assert!(
+        added.contains("for 198.18.0.3/32") && added.contains(warning),
+        "{added}"
+    );
+    assert_eq!(added.matches("a program listens").count(), 1, "{added}");
+    eventually("a check names the host", SOON, || {
+        let checked = lab.exec("host3", &["weft", "check"]).printed;
+        ensure(checked.contains(warning), checked)
+    });
+
+    eventually("the admitted client reaches the backend", SOON, || {
+        let answers = calls(&lab, "host3", "198.18.0.2:8080", 3);
+        ensure(
+            answers
+                .iter()
+                .all(|answer| answer.starts_with(backend.trim())),
+            format!("{answers:?}"),
+        )
+    });
+    let of_host = ["198.18.0.2 198.18.0.1".to_owned()];
+    come_to(
+        &lab,
+        "another client reaches the host's own program",
+        "host1",
+        "198.18.0.2:8080",
+        &of_host,
+    );
+}
+
+#[test]
+fn an_attached_host_names_the_peer_whose_address_it_routes_to_containers() {
+    if !possible() {
+        return;
+    }
+    let lab = Lab::bare("shadowed", 2, 0);
+    lab.ok(
+        "host2",
+        &[
+            "sh",
+            "-ec",
+            "ip addr add 10.40.7.2/32 dev eth0; weft launch",
+        ],
+    );
+    let join = "ip route add default via 198.18.0.2; weft launch 10.40.7.2; weft attach --host 10.32.0.9/12";
+    lab.ok("host1", &["sh", "-ec", join]);
+    let status = lab.ok("host1", &["weft", "status"]);
+    assert!(
+        status.contains("the host at 10.40.7.2 is inside 10.32.0.0/12"),
+        "{status}"
+    );
+}
