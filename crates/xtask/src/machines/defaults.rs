@@ -1,12 +1,8 @@
 //! Slips in `/etc/default/weft` under a real systemd: each ends with the right password, or with a refusal that names
 //! the line. Then the service is reloaded and restarted, and its processes are looked for.
 
-use std::path::Path;
-use std::process::Command;
-
 use super::BOOTED;
-use super::machine::{Clock, Lan, Machine};
-use crate::debian::finish;
+use super::machine::Machine;
 use crate::project;
 
 const PASSWORD: &str = "correct-horse-battery";
@@ -85,14 +81,8 @@ const FORGET: &str =
     "systemctl stop weft; rm -rf /var/lib/weft /run/weft/weft.containers /etc/default/weft";
 const PASSWORD_ID: &str = "weft password list | cut -d' ' -f1";
 
-/// Tries all cases on a machine of Debian 13.
-pub(super) fn run(lan: &Lan, program: &Path) -> Result<(), String> {
-    let mut machine = Machine::new(lan, 1, "trixie")?;
-    machine.switch_on(Clock::Host)?;
-    let stripped = lan.folder.join("weft");
-    finish(Command::new("strip").arg("-o").arg(&stripped).arg(program))?;
-    machine.wait_until_up()?;
-    machine.put(&stripped, "/usr/local/bin/weft")?;
+/// Tries all cases on a machine that has the program.
+pub(super) fn run(machine: &Machine<'_>) -> Result<(), String> {
     machine.put(&project().join("dist/weft.service"), "/etc/systemd/system/")?;
     machine.wait("Docker is up", BOOTED, "systemctl is-active docker")?;
     let id = machine.sh(&format!(
@@ -104,9 +94,9 @@ pub(super) fn run(lan: &Lan, program: &Path) -> Result<(), String> {
     }
 
     for case in CASES {
-        try_case(&machine, case, &id)?;
+        try_case(machine, case, &id)?;
     }
-    follow_processes(&machine, &id)?;
+    follow_processes(machine, &id)?;
     machine.sh(&format!("! journalctl --no-pager | grep {PASSWORD}"))?;
     println!("== the journal does not have the password");
 
@@ -117,7 +107,7 @@ pub(super) fn run(lan: &Lan, program: &Path) -> Result<(), String> {
     )?;
     println!("== with the unit of an earlier release");
     for case in &CASES[..WITH_EARLIER_UNIT] {
-        try_case(&machine, case, &id)?;
+        try_case(machine, case, &id)?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@
 //! short form, which takes the program as the tests have it and not an optimised one, a quarter of that is enough.
 
 mod defaults;
+mod edge;
 mod image;
 mod machine;
 mod manual;
@@ -24,8 +25,7 @@ use self::machine::{Clock, Lan, Machine};
 use self::manual::Manual;
 use self::stream::rate;
 use crate::debian::finish;
-use crate::step::cargo;
-use crate::{built, in_parallel, install_packages, is_root, project};
+use crate::{in_parallel, install_packages, is_root, project, suite};
 
 /// Runs the steps on one machine for each of these releases, or on those that are usual.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
@@ -40,20 +40,17 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if let Some(count) = options.upgrades {
         return upgrades::run(count);
     }
-    let (program, least) = if options.short || options.defaults_only {
-        // With any test comes the program, as all tests have it: nothing is compiled twice.
-        cargo("build", "test --workspace --locked --no-run --test tidy").run()?;
-        (built("debug/weft")?, LEAST / 4.0)
+    let (program, least) = if options.short || options.steps.is_empty() {
+        (suite::program()?, LEAST / 4.0)
     } else {
         // The static one runs on releases older than this machine's, too.
         (crate::program()?.file, LEAST)
     };
-    if options.defaults_only || options.is_whole {
-        image::make(&["trixie"])?;
-        defaults::run(&Lan::new()?, &program)?;
+    for test in &options.alone {
+        run_alone(*test, &program)?;
     }
-    if options.defaults_only {
-        println!("machines: 1 passed, 0 failed");
+    if options.steps.is_empty() {
+        println!("machines: {} passed, 0 failed", options.alone.len());
         return Ok(());
     }
     let lan = Lan::new()?;
@@ -66,17 +63,34 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
             return Err(why);
         }
     }
-    println!("machines: {} passed, 0 failed", options.steps.len());
+    println!(
+        "machines: {} passed, 0 failed",
+        options.alone.len() + options.steps.len()
+    );
     Ok(())
+}
+
+/// A test that needs a machine to itself.
+type Alone = fn(&Machine<'_>) -> Result<(), String>;
+
+/// Runs such a test on a new machine of Debian 13 that has only the program.
+fn run_alone(test: Alone, program: &Path) -> Result<(), String> {
+    image::make(&["trixie"])?;
+    let lan = Lan::new()?;
+    let mut machine = Machine::new(&lan, 1, "trixie")?;
+    machine.switch_on(Clock::Host)?;
+    let stripped = lan.folder.join("weft");
+    finish(Command::new("strip").arg("-o").arg(&stripped).arg(program))?;
+    machine.wait_until_up()?;
+    machine.put(&stripped, "/usr/local/bin/weft")?;
+    test(&machine)
 }
 
 /// What was asked for.
 struct Options<'a> {
     short: bool,
-    /// Only the slips in `/etc/default/weft` are tried, on one machine and with the program of the tests.
-    defaults_only: bool,
-    /// No step is left out.
-    is_whole: bool,
+    /// The tests that come before the steps.
+    alone: Vec<Alone>,
     /// After a failure the machines run on until somebody has looked at them.
     hold: bool,
     /// Only the images are made.
@@ -89,14 +103,15 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn parse(args: &[&'a str]) -> Result<Self, String> {
-        let mut defaults_only = false;
+        let mut alone: Vec<Alone> = Vec::new();
         let (mut short, mut hold, mut images) = (false, false, false);
         let (mut chosen, mut suites, mut upgrades) = (None, None, None);
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             match *arg {
                 "--short" => short = true,
-                "--defaults" => defaults_only = true,
+                "--defaults" => alone.push(defaults::run),
+                "--edge" => alone.push(edge::run),
                 "--hold" => hold = true,
                 "--images" => images = true,
                 "--upgrades" => {
@@ -128,6 +143,11 @@ impl<'a> Options<'a> {
                 steps.push(at.and_then(|at| STEPS.get(at)).ok_or_else(unknown)?);
             }
         }
+        if !alone.is_empty() {
+            steps.clear();
+        } else if !short && chosen.is_none() {
+            alone = vec![defaults::run, edge::run];
+        }
         let suites: Vec<&str> = suites.unwrap_or(usual).split(',').collect();
         if suites.len() < 2 && !images {
             return Err(format!(
@@ -136,8 +156,7 @@ impl<'a> Options<'a> {
         }
         Ok(Self {
             short,
-            defaults_only,
-            is_whole: !short && chosen.is_none(),
+            alone,
             hold,
             images,
             upgrades,
