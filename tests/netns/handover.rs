@@ -88,10 +88,22 @@ pub(super) fn terminations(lab: &Lab, host: &str) -> u64 {
 }
 
 #[test]
+fn each_router_is_replaced_three_times_and_nothing_fails() {
+    if !possible() {
+        return;
+    }
+    replace_each_router_under_load(3);
+}
+
+#[test]
 fn each_router_is_replaced_twenty_times_and_nothing_fails() {
     if !possible() {
         return;
     }
+    replace_each_router_under_load(20);
+}
+
+fn replace_each_router_under_load(times: usize) {
     let lab = Lab::up("handover", 3, 1, &[PASSWORD]);
     let service = "weft service add web --port 8080 --label app=web";
     sh(
@@ -133,7 +145,7 @@ fn each_router_is_replaced_twenty_times_and_nothing_fails() {
             hosts.map(|host| lab.exec(host, &["sh", "-ec", &script])).collect::<Vec<_>>()
         });
         let restarts = HOSTS
-            .repeat(20)
+            .repeat(times)
             .into_iter()
             .map(|host| lab.exec(host, &["weft", "restart"]));
         let failed: Vec<_> = restarts.filter(|restart| restart.code != Some(0)).collect();

@@ -33,12 +33,15 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::release::{Platform, package};
 use crate::step::{Step, cargo};
+use crate::suite::Length;
 
 const USAGE: &str = "\
 cargo xtask check   what to run before a commit: lint, then test
 cargo xtask release-check
                     what to run before a release: every check below at full length (root, some hours)
-cargo xtask test    all tests (as root: with real network namespaces)
+cargo xtask lab     builds the program as the tests have it, and runs `weft lab` (root)
+cargo xtask test [--long]
+                    all tests (as root: with real network namespaces); --long adds the long repetitions
 cargo xtask docker [--docker 20|26|28] [NAME]
                     weft with real Docker daemons, three hosts on this machine (root); only scenarios
                     with NAME in theirs, if it is given; with this machine's Docker or another release
@@ -52,8 +55,9 @@ cargo xtask machines [--short] [--steps N,…] [--hold] [--images] [SUITE,…]
                     restarted, cut off and firewalled (root); --short takes two machines and fewer steps,
                     --steps takes some of them only, --hold lets you look in after a failure, --images only makes
                     the machines' disks
-cargo xtask machines --defaults
-                    only the first step of a whole run: slips in /etc/default/weft, on one Debian 13 machine (root)
+cargo xtask machines --defaults|--edge
+                    only that part of a whole run, on one Debian 13 machine: slips in /etc/default/weft, or what each
+                    feature opens on a host with Docker and ufw (root)
 cargo xtask machines --upgrades N
                     the package is upgraded N times on Debian 13, under pings, a stream, queries, connections and
                     attaches, of which none may fail (root, a minute or two for each)
@@ -91,9 +95,11 @@ fn main() -> ExitCode {
     let args: Vec<String> = env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match args.as_slice() {
-        ["check"] => lint().and_then(|()| suite::run()),
+        ["check"] => lint().and_then(|()| suite::run(Length::Usual)),
         ["release-check"] => release_check::check(),
-        ["test"] => suite::run(),
+        ["lab"] => lab(),
+        ["test"] => suite::run(Length::Usual),
+        ["test", "--long"] => suite::run(Length::Long),
         ["docker", "--docker", release] => docker::test(Some(release), ""),
         ["docker", "--docker", release, name] => docker::test(Some(release), name),
         ["docker"] => docker::test(None, ""),
@@ -144,6 +150,13 @@ fn main() -> ExitCode {
 /// Builds the static program for this machine.
 fn program() -> Result<release::Program, String> {
     Platform::host()?.program()
+}
+
+/// Three hosts on this machine, with a program that `cargo xtask test` need not build again.
+fn lab() -> Result<(), String> {
+    Step::new("lab", suite::program()?)
+        .args(["lab"])
+        .run_untimed()
 }
 
 /// The tests of `tests/page.rs`.
@@ -253,6 +266,9 @@ fn lint() -> Result<(), String> {
     cargo("licences, bans, sources", deny).run()
 }
 
+/// The folders with Python scripts.
+const PYTHON: [&str; 3] = ["tests/bench", "tests/docker", "tests/edge"];
+
 /// Shell and Python scripts.
 fn lint_scripts() -> Result<(), String> {
     install_packages(&[
@@ -264,15 +280,11 @@ fn lint_scripts() -> Result<(), String> {
         "shellcheck --severity=warning .ci/run dist/debian/p* tests/*/*.sh tests/docker/*/*.sh";
     Step::new("shell scripts", "sh").args(["-c", shell]).run()?;
     Step::new("Python scripts", "pyflakes3")
-        .args(["tests/bench", "tests/docker"])
+        .args(PYTHON)
         .run()?;
     Step::new("their types", "/usr/bin/mypy")
-        .args([
-            "--strict",
-            "--cache-dir=target/mypy",
-            "tests/bench",
-            "tests/docker",
-        ])
+        .args(["--strict", "--cache-dir=target/mypy"])
+        .args(PYTHON)
         .run()
 }
 

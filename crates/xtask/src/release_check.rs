@@ -9,7 +9,7 @@ use crate::step::Step;
 const TASKS: &[&str] = &[
     "lint",
     "msrv",
-    "test",
+    "test --long",
     "page",
     "sim",
     "fuzz",

@@ -2,15 +2,15 @@
 //!
 //! Tests with namespaces and sockets mostly wait, so they run one program at a time, the longest as soon as it is
 //! built. Building the others, and the tests that only compute, go on beside them at the lowest priority, where they
-//! make nobody miss a deadline.
+//! make nobody miss a deadline. The tests that make load come after the others, and few at a time.
 
 use std::env;
 use std::num::NonZeroUsize;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread::{self, ScopedJoinHandle};
 
 use crate::step::{Step, cargo};
-use crate::{install_packages, prometheus};
+use crate::{built, install_packages, prometheus};
 
 /// The test programs that compute for long, and neither wait nor look at the clock.
 const COMPUTING: &[&str] = &["sim", "weft_gossip", "weft_ipam", "weft_router"];
@@ -18,11 +18,33 @@ const COMPUTING: &[&str] = &["sim", "weft_gossip", "weft_ipam", "weft_router"];
 /// The test program that waits longest.
 const LONGEST: &str = "netns";
 
+/// The tests of that program that flood a router or keep it busy, by the beginnings of their names. Each router has a
+/// session of its own, and so gets only a small share of the processors beside dozens of others.
+const UNDER_LOAD: &[&str] = &[
+    "abuse::",
+    "conntrack::a_container_whose_table_is_nearly_full",
+    "handover::each_router_is_replaced",
+    "hostile::noise_and_replays",
+    "outside_names::a_container_that_asks_for_what_never_comes",
+];
+
+/// Its tests that only repeat a shorter one many times.
+const LONG: &[&str] = &["handover::each_router_is_replaced_twenty_times"];
+
 /// Cargo's arguments to build what `cargo test` would run, and to say where that is.
 const BUILD: &str = "test --workspace --locked --no-run --message-format json-render-diagnostics";
 
 /// How many tests of one program run at a time.
 const TEST_THREADS: &str = "RUST_TEST_THREADS";
+/// How many more tests than there are processors run at a time, if they mostly wait.
+const WAITING_TESTS: usize = 5;
+
+/// Whether the [`LONG`] tests are run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Length {
+    Usual,
+    Long,
+}
 
 /// A test program that cargo has built.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +56,7 @@ struct Program<'a> {
 }
 
 /// Runs all tests, whatever comes of the first.
-pub(crate) fn run() -> Result<(), String> {
+pub(crate) fn run(length: Length) -> Result<(), String> {
     install_packages(&[
         ("nft", "nftables"),
         ("iptables", "iptables"),
@@ -42,6 +64,7 @@ pub(crate) fn run() -> Result<(), String> {
         ("ethtool", "ethtool"),
         ("sysctl", "procps"),
         ("strace", "strace"),
+        ("/usr/bin/python3", "python3"),
     ])?;
     let (built, prometheus) = thread::scope(|scope| {
         let prometheus = scope.spawn(prometheus::programs);
@@ -52,11 +75,18 @@ pub(crate) fn run() -> Result<(), String> {
     let longest = programs(&built)
         .next()
         .ok_or(format!("cargo did not build {LONGEST}"))?;
-    let failures = run_all(&longest, prometheus.as_deref())?;
+    let failures = run_all(&longest, length, prometheus.as_deref())?;
     match failures.is_empty() {
         true => Ok(()),
         false => Err(failures.join("; ")),
     }
+}
+
+/// Builds weft as the tests have it, and says where it is. Naming any test gives the dependencies the features that they
+/// have in all tests, so that none is compiled twice.
+pub(crate) fn program() -> Result<PathBuf, String> {
+    cargo("build", "test --workspace --locked --no-run --test tidy").run()?;
+    built("debug/weft")
 }
 
 /// Builds the tests in namespaces, and says where their program is.
@@ -67,14 +97,25 @@ pub(crate) fn netns_program() -> Result<String, String> {
 }
 
 /// Runs the longest program, builds and runs the others, and returns which have failed.
-fn run_all(longest: &Program<'_>, prometheus: Option<&Path>) -> Result<Vec<String>, String> {
-    let run = |program: &Program<'_>| wait_for(program, prometheus).err();
+fn run_all(
+    longest: &Program<'_>,
+    length: Length,
+    prometheus: Option<&Path>,
+) -> Result<Vec<String>, String> {
+    let mut quiet = waiting(longest, WAITING_TESTS).args(skip(UNDER_LOAD));
+    if let Some(programs) = prometheus {
+        quiet = quiet.env("WEFT_TEST_PROMETHEUS", programs);
+    }
+    let mut loaded = waiting(longest, 0).args(UNDER_LOAD);
+    if length == Length::Usual {
+        loaded = loaded.args(skip(LONG));
+    }
     thread::scope(|scope| {
-        let longest = scope.spawn(|| run(longest));
+        let longest = scope.spawn(|| [quiet, loaded].map(|step| step.run().err()));
         let build = lowest_priority("build the other tests", "cargo");
         let built = build.args(BUILD.split(' ')).args(["--quiet"]).output()?;
         let others = programs(&built).filter(|program| program.name != LONGEST);
-        let (computing, waiting): (Vec<_>, Vec<_>) =
+        let (computing, shorter): (Vec<_>, Vec<_>) =
             others.partition(|program| COMPUTING.contains(&program.name));
         if computing.len() != COMPUTING.len() {
             return Err(format!("cargo did not build all of {COMPUTING:?}"));
@@ -82,8 +123,10 @@ fn run_all(longest: &Program<'_>, prometheus: Option<&Path>) -> Result<Vec<Strin
         // All at once, so that one program's last test leaves no processor idle.
         let steps = computing.iter().map(compute).chain([examples()]);
         let beside: Vec<_> = steps.map(|step| scope.spawn(|| step.run_aside())).collect();
-        let mut failures = Vec::from_iter(join(longest)?);
-        failures.extend(waiting.iter().filter_map(run));
+        let mut failures = Vec::from_iter(join(longest)?.into_iter().flatten());
+        for program in &shorter {
+            failures.extend(waiting(program, WAITING_TESTS).run().err());
+        }
         for step in beside {
             let (printed, done) = join(step)?;
             print!("{printed}");
@@ -111,16 +154,19 @@ fn programs(messages: &str) -> impl Iterator<Item = Program<'_>> {
     })
 }
 
-fn wait_for(program: &Program<'_>, prometheus: Option<&Path>) -> Result<(), String> {
-    let mut step = Step::new(program.name, program.path).within(program.folder);
-    if env::var_os(TEST_THREADS).is_none() {
-        let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        step = step.env(TEST_THREADS, (processors + 5).to_string());
+/// The step that runs a program's tests: one for each processor, and `more`, unless the environment says how many.
+fn waiting(program: &Program<'_>, more: usize) -> Step {
+    let step = Step::new(program.name, program.path).within(program.folder);
+    if env::var_os(TEST_THREADS).is_some() {
+        return step;
     }
-    if let Some(programs) = prometheus {
-        step = step.env("WEFT_TEST_PROMETHEUS", programs);
-    }
-    step.run()
+    let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    step.env(TEST_THREADS, (processors + more).to_string())
+}
+
+/// The arguments that leave these tests out.
+fn skip(tests: &[&str]) -> Vec<String> {
+    tests.iter().map(|test| format!("--skip={test}")).collect()
 }
 
 fn compute(program: &Program<'_>) -> Step {
