@@ -18,7 +18,7 @@ const COMPUTING: &[&str] = &["sim", "weft_gossip", "weft_ipam", "weft_router"];
 /// The test program that waits longest.
 const LONGEST: &str = "netns";
 
-/// The tests of that program that flood a router or keep it busy, by the beginnings of their names. Each router has a
+/// The tests of that program that flood a router or keep the machine busy, by the beginnings of their names. Each router has a
 /// session of its own, and so gets only a small share of the processors beside dozens of others.
 const UNDER_LOAD: &[&str] = &[
     "abuse::",
@@ -26,10 +26,14 @@ const UNDER_LOAD: &[&str] = &[
     "handover::each_router_is_replaced",
     "hostile::noise_and_replays",
     "outside_names::a_container_that_asks_for_what_never_comes",
+    "policy_model::the_largest_policy_of_kubernetes",
 ];
 
-/// Its tests that only repeat a shorter one many times.
-const LONG: &[&str] = &["handover::each_router_is_replaced_twenty_times"];
+/// Those of them that repeat a shorter test many times, or at a much larger size.
+const LONG: &[&str] = &[
+    "handover::each_router_is_replaced_twenty_times",
+    "policy_model::the_largest_policy_of_kubernetes",
+];
 
 /// Cargo's arguments to build what `cargo test` would run, and to say where that is.
 const BUILD: &str = "test --workspace --locked --no-run --message-format json-render-diagnostics";

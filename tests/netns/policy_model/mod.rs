@@ -16,7 +16,11 @@ use std::env;
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
-use weft_desired::policy::{Container, Namespaces, Packet, Verdict, admit, compile};
+use weft_desired::policy::{
+    Builder, Container, Namespaces, Packet, PolicyRules, Verdict, admit, compile,
+};
+use weft_linux::netns::{NetNs, run_in};
+use weft_linux::nftables;
 
 use self::model::{ClusterPolicy, Dice, End, Pod, Policy, allows};
 use super::probes::PORTS;
@@ -291,6 +295,33 @@ fn the_largest_services_and_gateways_fit_the_kernel() {
         let checked = lab.exec("host1", &["weft", "check"]);
         ensure(checked.code == Some(0), checked.printed)
     });
+}
+
+#[test]
+fn the_largest_policy_of_kubernetes_fits_the_kernel() {
+    if !possible() {
+        return;
+    }
+    let from: Vec<_> = (0..256)
+        .map(|number| json!({ "podSelector": { "matchLabels": { "n": number.to_string() } } }))
+        .collect();
+    let ports: Vec<_> = (1..=512)
+        .map(|port| json!({ "protocol": "UDP", "port": port }))
+        .collect();
+    let manifest = json!({ "metadata": { "name": "largest" }, "spec": { "ingress": [{ "from": from, "ports": ports }] } });
+    let container = Container {
+        labels: Some([].into()),
+        addresses: addresses(0).into(),
+        port: Some("weftpl0".to_owned()),
+    };
+    let rules = PolicyRules {
+        policies: vec![weft_desired::policy::Policy::new(manifest).unwrap().into()],
+        containers: vec![container.into()],
+        ..PolicyRules::default()
+    };
+    let table = Builder::default().build(&rules).unwrap();
+    let validated = run_in(&NetNs::create().unwrap(), || nftables::validate(&table));
+    assert_eq!(validated.unwrap(), Ok(()));
 }
 
 /// Runs the command that adds an object with the largest size that is not refused as too long.
