@@ -27,6 +27,7 @@ const UNDER_LOAD: &[&str] = &[
     "hostile::noise_and_replays",
     "outside_names::a_container_that_asks_for_what_never_comes",
     "policy_model::the_largest_policy_of_kubernetes",
+    "traffic::a_container_gets_big_tcp_packets",
 ];
 
 /// Those of them that repeat a shorter test many times, or at a much larger size.
