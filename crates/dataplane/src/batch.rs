@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use weft_linux::allocator::untouched_buffer;
 use weft_linux::datagrams::{MAX_TRAIN, MAX_TRAIN_BYTES};
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::fragment::Split;
@@ -37,13 +38,13 @@ pub(super) struct Batch {
 impl Batch {
     pub(super) fn new() -> Self {
         Self {
-            buffer: vec![0; BUFFER].into(),
+            buffer: untouched_buffer(BUFFER),
             len: 0,
             count: 0,
             size: 0,
             closed: false,
             to: None,
-            whole: vec![0; BUFFER].into(),
+            whole: untouched_buffer(BUFFER),
         }
     }
 

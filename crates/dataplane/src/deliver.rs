@@ -4,6 +4,7 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
+use weft_linux::allocator::untouched_buffer;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::macs::table::Location;
 use weft_router::frames::offload::{
@@ -45,7 +46,7 @@ impl<'a> Delivery<'a> {
             network: Network::DEFAULT,
             receives: 0,
             injector: Injector::new(shared),
-            opened: vec![0; BUFFER].into(),
+            opened: untouched_buffer(BUFFER),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The buffer that a frame is read into from a TAP, with room around it to seal it in place.
 
+use weft_linux::allocator::untouched_buffer;
 use weft_linux::tap::HEADER_LEN;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::offload::{HEADROOM, TAILROOM, VnetHeader};
@@ -14,7 +15,7 @@ pub(super) struct FrameBuffer(Box<[u8]>);
 
 impl FrameBuffer {
     pub(super) fn new() -> Self {
-        Self(vec![0; BUFFER + TAILROOM].into())
+        Self(untouched_buffer(BUFFER + TAILROOM))
     }
 
     /// The part to read into.

@@ -1,5 +1,6 @@
 //! Handles a captured frame or super-frame: decides once where it goes, and sends it sealed, in batches.
 
+use weft_linux::allocator::untouched_buffer;
 use weft_linux::tap::{HEADER_LEN, Tap};
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::macs::table::Location;
@@ -26,7 +27,7 @@ pub(super) struct Sender<'a> {
     shared: &'a Shared,
     batch: Batch,
     /// A flooded frame, of which each neighbour gets a copy.
-    flooded: Vec<u8>,
+    flooded: Box<[u8]>,
 }
 
 impl<'a> Sender<'a> {
@@ -34,7 +35,7 @@ impl<'a> Sender<'a> {
         Self {
             shared,
             batch: Batch::new(),
-            flooded: vec![0; BUFFER],
+            flooded: untouched_buffer(BUFFER),
         }
     }
 

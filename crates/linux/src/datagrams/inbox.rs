@@ -11,6 +11,7 @@ use nix::libc;
 use socket2::{SockAddr, SockAddrStorage};
 
 use super::Control;
+use crate::allocator::untouched_buffer;
 use crate::udp::canonical;
 
 /// Batches per call if the kernel does not coalesce, so that each is one datagram: as many as a sender sends together.
@@ -72,7 +73,7 @@ impl Default for Inbox {
             },
         };
         Self {
-            room: vec![0; MAX_SINGLE * ROOM].into(),
+            room: untouched_buffer(MAX_SINGLE * ROOM),
             places: vec![place; MAX_SINGLE].into(),
             messages: vec![message; MAX_SINGLE].into(),
             received: Vec::with_capacity(MAX_SINGLE),
