@@ -373,8 +373,6 @@ fn announce(args: &LaunchArgs, config: &Config, sources: &env_file::Sources) {
         docker.open().await;
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     });
-    // Reading the command line and the settings has taken megabytes, which the router never needs again.
-    weft_linux::allocator::release_free_memory();
     info!(name = %peer.name, nickname = %peer.nickname, port = peer.mesh.port, "weft {} is up", peer.version);
     if peer.ipam.default_subnets.len() > 1 && !weft_linux::attach::has_ipv6() {
         warn!("this host has no IPv6, so its containers get IPv4 addresses only");
