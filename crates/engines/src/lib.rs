@@ -20,11 +20,8 @@ pub mod podman;
 #[cfg(test)]
 mod testing;
 
-use std::fs::{File, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use anyhow::anyhow;
 use serde::de::DeserializeOwned;
@@ -47,21 +44,6 @@ pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(suffix);
     path.with_file_name(name)
-}
-
-/// Replaces a file atomically: readers see the old or the new one, even after a power cut.
-pub(crate) fn replace(
-    path: &Path,
-    mode: u32,
-    fill: impl FnOnce(&mut File) -> io::Result<()>,
-) -> io::Result<()> {
-    // Two pods may write at once, with the same process id. No engine takes a file with this ending for a network.
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let fresh = path.with_extension(format!("{}.weft-new", now.as_nanos()));
-    files::replace(path, &fresh, |file| {
-        fill(file)?;
-        file.set_permissions(Permissions::from_mode(mode))
-    })
 }
 
 /// The content of a JSON file; none if it cannot be read or parsed.

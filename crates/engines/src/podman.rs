@@ -1,14 +1,14 @@
 //! podman on this host: where it finds weft's network driver, the order of its units, and its networks of that driver.
 
 use std::fs;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::ensure;
-use weft_linux::files::remove_if_present;
+use weft_linux::files::{self, remove_if_present};
 
-use crate::{cni, replace};
+use crate::cni;
 
 /// What podman calls the network driver.
 pub const DRIVER: &str = "weft";
@@ -35,7 +35,7 @@ fn drop_ins(quadlets: &Path) -> [PathBuf; 3] {
 pub fn order_quadlets(quadlets: &Path) -> io::Result<()> {
     for path in drop_ins(quadlets) {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        replace(&path, 0o644, |file| file.write_all(DROP_IN.as_bytes()))?;
+        files::write(&path, 0o644, DROP_IN.as_bytes())?;
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
+use std::time::SystemTime;
 
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -56,9 +57,10 @@ pub fn replace(
 
 /// Gives a file this content and mode, or leaves it as it was, as on a full disk.
 pub fn write(path: &Path, mode: u32, mut content: impl Read) -> io::Result<()> {
-    let fresh = path.with_extension(format!("{}.weft-new", std::process::id()));
+    // Two pods may write at once, with the same process id. No engine takes a file with this ending for a network.
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let fresh = path.with_extension(format!("{}.weft-new", now.as_nanos()));
     // Nobody else may open it before it has its mode.
-    remove_if_present(&fresh)?;
     File::options()
         .write(true)
         .create_new(true)

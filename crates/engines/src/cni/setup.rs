@@ -4,7 +4,7 @@
 
 use std::env;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,6 @@ use weft_linux::files;
 
 use super::NAME;
 use super::portmap::{self, DEBIAN_BIN_DIR};
-use crate::replace;
 
 /// Where container engines look for plugins.
 pub const BIN_DIR: &str = "/opt/cni/bin";
@@ -40,8 +39,7 @@ pub fn install(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
 pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     let program = bin.join(NAME);
     fs::create_dir_all(bin)?;
-    let mut own = File::open(env::current_exe()?)?;
-    replace(&program, 0o755, |copy| io::copy(&mut own, copy).map(drop))?;
+    files::write(&program, 0o755, File::open(env::current_exe()?)?)?;
     // It stays whole if an earlier release replaces the program.
     let fresh = bin.join(format!(".{}-{}", portmap::NAME, std::process::id()));
     files::remove_if_present(&fresh)?;
@@ -132,7 +130,7 @@ fn describe(conf: &Path, has_portmap: bool, kind: Kind) -> io::Result<PathBuf> {
     let network = conf.join(CONF);
     if !is_users(&network) {
         let text = format!("{:#}\n", configuration(has_portmap, kind));
-        replace(&network, 0o644, |file| file.write_all(text.as_bytes()))?;
+        files::write(&network, 0o644, text.as_bytes())?;
     }
     Ok(network)
 }

@@ -3,15 +3,17 @@
 //! Docker starts a container with the runtime it was created with, and cannot start it if that is missing.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use weft_linux::files;
+
 use super::RUNTIMES;
 use super::file::File;
+use crate::cannot;
 use crate::docker::proxy::RUNTIME;
 use crate::docker::runtime::NAME;
-use crate::{cannot, replace};
 
 /// Where dockerd finds the runtime: as its configuration says, or beside the program.
 pub fn place(config: &Path, program: &Path) -> PathBuf {
@@ -34,7 +36,7 @@ pub fn leave(place: &Path, program: &Path) -> anyhow::Result<()> {
     if !leads_to(place, program) && !leads_nowhere {
         return Ok(());
     }
-    replace(place, 0o755, |file| file.write_all(SCRIPT.as_bytes())).map_err(cannot("write", place))
+    files::write(place, 0o755, SCRIPT.as_bytes()).map_err(cannot("write", place))
 }
 
 /// Takes the link to this program away from there, which would lead nowhere.
