@@ -1,6 +1,5 @@
 //! Finds out how a container's packets to a gateway's destinations would leave this host, or why they would not.
 
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use weft_desired::nft::Ip;
 use super::neighbours::{Neighbours, Presence};
 use super::route::{self, Taken};
 use crate::addresses::{HostAddress, MAIN, destination_of, is_in};
+use crate::forward::ip_forwarding::{ALL, EnabledBy, enabled_by};
 use crate::links::name_of;
 use crate::{Netlink, NetlinkError};
 
@@ -20,7 +20,6 @@ use crate::{Netlink, NetlinkError};
 pub(super) const LIFETIME: Duration = Duration::from_secs(8);
 /// How many of the routes to parts of a destination are tried.
 const MAX_PARTS: usize = 4;
-const FORWARD6: &str = "/proc/sys/net/ipv6/conf/all/forwarding";
 
 /// How a gateway's packets leave.
 #[derive(Debug, Default)]
@@ -111,7 +110,7 @@ impl HostRoutes {
                 "{addr} is this host's own address: choose one that no host has"
             ));
         }
-        if gateway.ip() == Ip::V6 && fs::read(FORWARD6).is_ok_and(|is| is.starts_with(b"0")) {
+        if gateway.ip() == Ip::V6 && enabled_by(Ip::V6, ALL) == EnabledBy::Nobody {
             return Err(
                 "this host does not forward IPv6 packets: run `sysctl -w net.ipv6.conf.all.forwarding=1`, and first `sysctl -w net.ipv6.conf.LINK.accept_ra=2` if LINK has its routes by router advertisement".to_owned(),
             );
