@@ -1,6 +1,6 @@
 //! The edge between weft and its host: a feature opens what it promises, and changes nothing else.
 //!
-//! `tests/edge/edge.py` probes the host from all sides. `cargo xtask edge` runs it with real Docker and ufw.
+//! `tests/edge/edge.py` probes the host from all sides. `cargo xtask machines --edge` runs it with real Docker and ufw.
 
 use super::services::{calls, come_to};
 use super::support::{Lab, SOON, ensure, eventually, possible};
